@@ -45,12 +45,15 @@ pub use internode::control_plane::{
 };
 pub use internode::log_driver::{LogCall, LogCallback, LogDriver};
 pub use internode::peers::LinkFault;
-pub use quorate_listener::{CertificateError, Expiry, ListenerError, MemoryStream};
+pub use quorate_listener::{
+    CertificateError, Expiry, ListenerError, MemoryStream, authority_key_hashes,
+};
 pub use runtime::{
     Broker, BrokerAdmin, ClientLoad, ClientReport, Configurator, Examination, GroupLoad,
     ListenerReport, Monitor, Obstacle, StartError, SteppedBroker, SteppedHandle, SteppedReactor,
     SubscriptionReport,
 };
+pub use state::tenant_traffic::TenantRates;
 pub use telemetry::descriptors::Descriptors;
 pub use telemetry::disconnects::Disconnect;
 pub use telemetry::health::{Condition, Health, MemoryUsage, Pressure};

@@ -1,6 +1,7 @@
 //! The parts that all reactors of a broker share. Each part owns and synchronises its own state;
 //! this module only connects them.
 
+use crate::state::tenant_traffic::TenantTraffic;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -38,6 +39,7 @@ pub(crate) struct Shared {
     pub(crate) limits: LiveLimits,
     pub(crate) auth: RwLock<AuthConfig>,
     pub(crate) quotas: LocalQuotas,
+    pub(crate) tenant_traffic: TenantTraffic,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) tracer: Arc<Tracer>,
@@ -125,6 +127,7 @@ impl Shared {
             limits: LiveLimits::new(&config.mqtt),
             auth: RwLock::new(config.auth.clone()),
             quotas: LocalQuotas::new(&metrics),
+            tenant_traffic: TenantTraffic::default(),
             config,
             clock,
             metrics,

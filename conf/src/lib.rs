@@ -28,7 +28,7 @@ pub use diagnostics::{ConfigError, Problem, ValueOrigin, ValueOrigins};
 pub use example::{ExampleKind, example};
 pub use load::{LoadedConfig, Sources, is_sealed, load, masked, resolve_secret};
 pub use sections::Config;
-pub use sections::admin::{AdminConfig, ClientAuth, OidcConfig, OidcGrant};
+pub use sections::admin::{AdminConfig, ClientAuth, OidcConfig, OidcGrant, OidcScope};
 pub use sections::auth::{
     AuthConfig, AuthMethod, DenyAction, HashAlgorithm, HttpAuthConfig, HttpMethod, JwtConfig,
     Pbkdf2Mac, PostgresAuthConfig, SaltPosition, SslMode, TokenField,

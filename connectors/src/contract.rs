@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use quorate_model::ids::Offset;
 use quorate_model::object::ObjectKind;
 use quorate_model::retained::QoS;
-use quorate_rules::{Template, Value};
+use quorate_rules::{Rule, Template, Value};
 use tokio::time::Instant;
 
 use crate::message::Message;
@@ -242,6 +242,7 @@ pub struct Delivery<'a> {
     pub(crate) element: Option<u32>,
     /// Selects the rule and templates that apply to the message.
     pub(crate) edition: EditionId,
+    pub(crate) rule: Option<&'a Rule>,
     pub(crate) fields: Arc<Value<'a>>,
     /// `None` without a rule.
     pub(crate) selected: Option<Value<'a>>,
@@ -289,9 +290,9 @@ impl<'a> Delivery<'a> {
     }
 
     pub(crate) fn render(&self, template: &Template) -> Result<Vec<u8>, Outcome> {
-        let rendered = self
-            .message
-            .render(template, self.element, self.output(), &self.fields);
+        let message = self.message;
+        let output = self.output();
+        let rendered = message.render(template, self.rule, self.element, output, &self.fields);
         rendered.map_err(|error| Outcome::Invalid(format!("template: {error}")))
     }
 

@@ -7,6 +7,7 @@
 use quorate_model::ids::Offset;
 use quorate_model::object::{ConnectorSpec, Edition, ObjectKind, ObjectSpec, Options, SchemaId};
 use quorate_model::topic::filter::TopicFilter;
+use quorate_rules::{Rule, TENANT_FIELD};
 
 use crate::contract::{Kind, Open, Order};
 use crate::kinds::{REPUBLISH_URL, find_kind};
@@ -16,7 +17,6 @@ use crate::settings::{
     BATCH_DELAY, Context, InvalidSetting, MAX_BACKOFF, OptionSpec, PASSWORD, QUERY, SKIP_REJECTED,
     Settings, TIMEOUT, USERNAME, Url,
 };
-use crate::sockets::Sockets;
 use crate::sparkplug::add_birth_filters;
 
 /// Stands for the value of a secret.
@@ -62,7 +62,7 @@ pub fn set_option(draft: &mut ConnectorSpec, name: &str, value: &str) {
     }
 }
 
-/// The filters that a sink with this rule captures.
+/// The plain filters that a sink with this rule captures.
 pub fn rule_topics(sql: &str) -> Result<Vec<TopicFilter>, InvalidSetting> {
     let rule =
         parse_rule(sql).map_err(|error| InvalidSetting::new(format!("invalid rule: {error}")))?;
@@ -82,8 +82,13 @@ pub fn check_version(draft: &ObjectSpec, cluster_version: u16) -> Result<(), Inv
         .sql
         .as_deref()
         .and_then(|sql| parse_rule(sql).ok());
-    let feature = if rule.is_some_and(|rule| rule.needs_version_4()) {
+    let mut texts = connector.options.iter().map(|(_, value)| value);
+    let has_tenant = |text: &str| text.contains("${tenant}");
+    let uses_tenant = has_tenant(&connector.url) || texts.any(has_tenant);
+    let feature = if rule.as_ref().is_some_and(Rule::needs_version_4) {
         "this rule"
+    } else if uses_tenant && rule.is_none_or(|rule| !rule.has_column(TENANT_FIELD)) {
+        "the field `tenant`"
     } else if connector.url == REPUBLISH_URL {
         "republishing"
     } else if connector.options.get("format").is_some() {
@@ -154,7 +159,7 @@ pub(crate) fn check(
     spec: &ObjectSpec,
     secrets: &Options,
 ) -> Result<(), InvalidSetting> {
-    let mut context = Context::for_connection_test(Sockets::new(0));
+    let mut context = Context::offline();
     context.share.count = spec.partitions().get();
     let settings = load(spec, secrets, context)?;
     settings.max_rate()?;

@@ -1,6 +1,7 @@
 //! Decides what an edit of a sink means for its waiting messages, and previews that. Nothing here
 //! does I/O. See "Edits" in `docs/design/connectors.md`.
 
+use quorate_model::access::Tenants;
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{Offset, Timestamp};
 use quorate_model::message_log::FetchedMessage;
@@ -16,7 +17,6 @@ use crate::message::Message;
 use crate::rule_test::RuleOutcome;
 use crate::settings::escaping::{self, ESCAPE};
 use crate::settings::{Context, InvalidSetting, Settings, Url};
-use crate::sockets::Sockets;
 
 const MAX_PREVIEW_BYTES: usize = 4_096;
 
@@ -147,6 +147,7 @@ fn mark_new_topics(old: &ObjectSpec, new: &mut ObjectSpec) {
 pub struct Preview<'a> {
     kind: &'static Kind,
     settings: Settings,
+    tenants: Tenants,
     node: &'a str,
     clock: ClockOffset,
     now: Timestamp,
@@ -157,17 +158,19 @@ impl<'a> Preview<'a> {
     pub fn new(
         spec: &ObjectSpec,
         schemas: &SchemaRegistry,
+        tenants: Tenants,
         partition: u8,
         node: &'a str,
         clock: ClockOffset,
         now: Timestamp,
     ) -> Result<Self, InvalidSetting> {
-        let mut context = Context::for_connection_test(Sockets::new(0));
+        let mut context = Context::offline();
         context.share.partition = partition;
         context.schemas = Some(schemas.clone());
         Ok(Self {
             kind: Shape::of(spec)?.kind,
             settings: load(spec, &Options::default(), context)?,
+            tenants,
             node,
             clock,
             now,
@@ -190,13 +193,17 @@ impl<'a> Preview<'a> {
             return Ok(RuleOutcome::OtherTopic);
         }
         edition.check_topic(stored.topic)?;
-        let message = Message::decode(stored, self.clock).ok_or("the record is malformed")?;
-        let fields = message.fields(self.node);
+        let message = Message::decode(stored, self.clock, &self.tenants);
+        let message = message.ok_or("the record is malformed")?;
+        let fields = message.fields(self.node, edition.spans_tenants);
         let mut outputs = vec![(None, fields.clone())];
         if let Some(rule) = &edition.rule {
             let now = self.clock.to_wall(self.now);
             let result = message.evaluate(rule, &fields, now, &edition.schemas, None);
-            let selected = result.map_err(|error| format!("rule: {error}"))?;
+            let mut selected = result.map_err(|error| format!("rule: {error}"))?;
+            if edition.adds_tenant() {
+                message.add_tenant(&mut selected);
+            }
             if selected.is_empty() {
                 return Ok(RuleOutcome::without_output(rule));
             }
@@ -216,7 +223,8 @@ impl<'a> Preview<'a> {
                 break;
             }
             if let Some(body) = &body {
-                let rendered = message.render(body, *element, output, &fields);
+                let rendered =
+                    message.render(body, edition.rule.as_ref(), *element, output, &fields);
                 bytes.extend(rendered.map_err(|error| format!("template: {error}"))?);
             } else {
                 output.write_json(&mut bytes);
@@ -286,6 +294,7 @@ mod tests {
         let preview = Preview::new(
             spec,
             &SchemaRegistry::default(),
+            Tenants::default(),
             0,
             "node",
             ClockOffset::default(),

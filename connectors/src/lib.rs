@@ -17,6 +17,7 @@
 //! - `message`: the fields that rules and templates see.
 //! - `sparkplug`: the topics and the standard rule for Sparkplug B.
 //! - `message_id`: a message's stable ID, and how it crosses bridges.
+//! - `tenancy`: a connector's tenant, and the addresses that it may reach.
 //! - `sockets`: the node's budget of connections.
 
 mod contract;
@@ -33,6 +34,7 @@ pub mod schemas;
 mod settings;
 mod sockets;
 pub mod sparkplug;
+mod tenancy;
 mod worker;
 
 pub use contract::{

@@ -6,7 +6,7 @@ use quorate_mqtt::reason::ReasonCode;
 
 pub trait LocalBroker: Send + Sync {
     /// Completes when Quorate has acknowledged the messages, or fails with the index of the first that
-    /// it has not.
+    /// it has not. `principal` and the topics are stored names of one tenant.
     fn publish<'a>(
         &'a self,
         principal: &'a str,

@@ -15,6 +15,7 @@ use std::fmt::Write;
 use quorate_model::access::UserName;
 use quorate_model::message_log::Author;
 use quorate_model::stable_hash::stable_hash;
+use quorate_model::tenant::{TenantId, plain};
 
 use crate::contract::Outcome;
 use crate::message_id::{LAPS, TRAIL};
@@ -53,6 +54,9 @@ pub(crate) struct LoopGuard {
     connector: Mark,
     /// Unlike `connector`, it is in no trail.
     fingerprint: u64,
+    cluster_id: String,
+    /// The connector's own. Each tenant is a system of its own.
+    tenant: TenantId,
     /// Hashes that identify the two systems.
     local: u64,
     remote: u64,
@@ -103,7 +107,7 @@ impl LoopGuard {
         remote_cluster_id: Option<&str>,
         bridge_users: Option<&str>,
     ) -> Self {
-        let local = stable_hash(0, context.cluster_id.as_bytes());
+        let local = stable_hash(0, context.broker_id().as_bytes());
         let remote = match remote_cluster_id {
             Some(id) => stable_hash(0, id.as_bytes()),
             None => stable_hash(local, address.as_bytes()),
@@ -111,6 +115,8 @@ impl LoopGuard {
         Self {
             connector: mark(context.fingerprint, ""),
             fingerprint: context.fingerprint,
+            cluster_id: context.cluster_id.clone(),
+            tenant: context.tenancy.id,
             local,
             remote,
             is_remote_quorate: remote_cluster_id.is_some(),
@@ -118,7 +124,7 @@ impl LoopGuard {
         }
     }
 
-    /// Fails if the message must not be sent.
+    /// Fails if the message must not be sent. Of the names, only `from_topic` is a stored one.
     pub(crate) fn outbound(
         &self,
         history: History<'_>,
@@ -126,9 +132,14 @@ impl LoopGuard {
         from_topic: &str,
         to_topic: &str,
     ) -> Result<Marks, Outcome> {
-        let from = mark(self.local, from_topic);
+        let tenant = TenantId::of(from_topic);
+        let mut local = self.local;
+        if tenant != self.tenant {
+            local = stable_hash(0, tenant.broker_id(&self.cluster_id).as_bytes());
+        }
+        let from = mark(local, plain(from_topic));
         let to = mark(self.remote, to_topic);
-        if history.trail.is_empty() || self.is_connector(author, history, from) {
+        if history.trail.is_empty() || self.is_connector(tenant, author, history, from) {
             return self.follow(history, from, to).ok_or(Outcome::Skipped);
         }
         let user = author.principal.unwrap_or_default();
@@ -140,13 +151,20 @@ impl LoopGuard {
         })
     }
 
-    fn is_connector(&self, author: Author<'_>, history: History<'_>, here: Mark) -> bool {
+    fn is_connector(
+        &self,
+        tenant: TenantId,
+        author: Author<'_>,
+        history: History<'_>,
+        here: Mark,
+    ) -> bool {
         let user = author.principal;
         if user.is_some_and(UserName::names_connector) {
             return true;
         }
         if let Some(users) = &self.bridge_users {
-            return users.split(',').any(|listed| Some(listed.trim()) == user);
+            let is_listed = users.split(',').any(|listed| Some(listed.trim()) == user);
+            return is_listed && tenant == self.tenant;
         }
         // Nothing else tells a bridge of release 0.3 from a device.
         author.client_id.is_some_and(is_derived_client_id) && history.newest_place() == Some(here)
@@ -240,7 +258,6 @@ fn append_mark(trail: &mut String, mark: Mark) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sockets::Sockets;
 
     const SOURCE: Author<'_> = Author {
         client_id: Some("source:s"),
@@ -256,7 +273,7 @@ mod tests {
     };
 
     fn guard(cluster: &str, remote_cluster: Option<&str>) -> LoopGuard {
-        let mut context = Context::for_connection_test(Sockets::new(0));
+        let mut context = Context::offline();
         context.cluster_id = cluster.into();
         assert!(is_derived_client_id(&derived_client_id(&context)));
         LoopGuard::new(&context, "localhost:1883", remote_cluster, None)
@@ -315,6 +332,19 @@ mod tests {
         }
         let source = guard("b", Some("a"));
         assert!(source.inbound(history(&at_b), "t", "t").is_some());
+    }
+
+    #[test]
+    fn equal_topics_of_two_tenants_are_different_places() {
+        let tenant = TenantId::new(7);
+        let received = guard("a", Some("b")).inbound(history(&[]), "t", "t");
+        let received = received.unwrap();
+        let to_tenant = guard("a", Some(&tenant.broker_id("a")));
+        let at_tenant = send(&to_tenant, &received, SOURCE).unwrap();
+        let back = guard("a", Some("a"));
+        let from = tenant.qualify_topic("t");
+        let echo = back.outbound(history(&at_tenant), BRIDGE, &from, "t");
+        assert_eq!(echo, Err(Outcome::Skipped));
     }
 
     #[test]

@@ -2,22 +2,28 @@
 
 use std::borrow::Cow;
 
+use quorate_model::access::Tenants;
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::Timestamp;
 use quorate_model::message_log::{FetchedMessage, Record};
 use quorate_model::session::event::{CONNECTED_PATTERN, DISCONNECTED_PATTERN};
 use quorate_model::stable_hash::ClientHash;
+use quorate_model::tenant::{TenantId, plain};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::codec::parse_properties;
 use quorate_rules::sparkplug::Aliases;
 use quorate_rules::{
-    Context, Environment, EvalError, Output, Rule, Schema, Schemas, SyntaxError, Template, Value,
+    Context, Environment, EvalError, Output, Rule, Schema, Schemas, SyntaxError, TENANT_FIELD,
+    Template, Value,
 };
 
 use crate::message_id::MessageId;
+use crate::tenancy::name_of;
 
 /// The first `MESSAGE_FIELD_COUNT` are those of any message. Client events have the others too.
+/// `*` and the default outputs include the very first only in a sink over all tenants.
 const FIELDS: &[&str] = &[
+    TENANT_FIELD,
     "id",
     "event",
     "clientid",
@@ -45,7 +51,7 @@ const FIELDS: &[&str] = &[
     "disconnected_at",
     "reason",
 ];
-const MESSAGE_FIELD_COUNT: usize = 13;
+const MESSAGE_FIELD_COUNT: usize = 14;
 
 const NOT_STORED: &str = "Quorate does not store it";
 /// The first does not apply to client events.
@@ -68,6 +74,7 @@ const UNSUPPORTED_FIELDS: &[(&str, &str)] = &[
 
 type Fields<'a> = Vec<(Cow<'a, str>, Value<'a>)>;
 
+/// Its topic and its author have their plain names.
 #[derive(Debug)]
 pub struct Message<'a> {
     pub id: String,
@@ -75,36 +82,53 @@ pub struct Message<'a> {
     /// The ID that a bridge passes on. Its time is a time of day, which all clusters share.
     pub(crate) bridged_id: MessageId,
     pub topic: &'a str,
+    pub stored_topic: &'a str,
+    /// The name of its tenant.
+    pub tenant: Cow<'a, str>,
+    is_client_event: bool,
     pub record: Record<'a>,
     /// When it was stored, in Unix milliseconds.
     pub(crate) received_ms: u64,
 }
 
 impl<'a> Message<'a> {
-    pub(crate) fn decode(stored: &FetchedMessage<'a>, clock: ClockOffset) -> Option<Self> {
+    pub(crate) fn decode(
+        stored: &FetchedMessage<'a>,
+        clock: ClockOffset,
+        tenants: &'a Tenants,
+    ) -> Option<Self> {
         let record = Record::decode(stored.body)?;
         let received = clock.to_wall(stored.time);
+        let tenant = name_of(TenantId::of(stored.topic), tenants);
         if let Some(id) = MessageId::inherited(stored, &record) {
-            return Some(Self::new(id, stored.topic, record, received));
+            return Some(Self::new(id, tenant, stored.topic, record, received));
         }
         let id = MessageId::local(stored);
         Some(Self {
             bridged_id: id.with_time(received),
-            ..Self::new(id, stored.topic, record, received)
+            ..Self::new(id, tenant, stored.topic, record, received)
         })
     }
 
     pub(crate) fn new(
         id: MessageId,
-        topic: &'a str,
-        record: Record<'a>,
+        tenant: Cow<'a, str>,
+        stored_topic: &'a str,
+        mut record: Record<'a>,
         received: Timestamp,
     ) -> Self {
+        let topic = plain(stored_topic);
+        let is_client_event = is_client_event(topic, &record);
+        record.author.client_id = record.author.client_id.map(plain);
+        record.author.principal = record.author.principal.map(plain);
         Self {
             id: id.to_string(),
             id_bits: id.bits(),
             bridged_id: id,
             topic,
+            stored_topic,
+            tenant,
+            is_client_event,
             record,
             received_ms: received.get(),
         }
@@ -121,7 +145,7 @@ impl<'a> Message<'a> {
     }
 
     /// `node` is the name of the node that evaluates the rule.
-    pub(crate) fn fields(&'a self, node: &'a str) -> Value<'a> {
+    pub(crate) fn fields(&'a self, node: &'a str, spans_tenants: bool) -> Value<'a> {
         let record = &self.record;
         let payload = Value::from_bytes(record.payload);
         let is_text = matches!(payload, Value::Text(_));
@@ -147,18 +171,26 @@ impl<'a> Message<'a> {
             ("timestamp".into(), self.received_ms.into()),
             ("node".into(), node.into()),
         ];
-        if self.is_client_event() {
+        if self.is_client_event {
             add_event_fields(record.payload, &mut fields);
+        }
+        if spans_tenants {
+            fields.push(self.tenant_field());
         }
         Value::Object(fields)
     }
 
-    /// Only the broker publishes under `$SYS/` without a client ID, or with an event's hash.
-    fn is_client_event(&self) -> bool {
-        let record = &self.record;
-        let has_event_hash = |client_id| record.publisher == Some(ClientHash::of_events(client_id));
-        self.topic.starts_with("$SYS/brokers/")
-            && record.author.client_id.is_none_or(has_event_hash)
+    fn tenant_field(&self) -> (Cow<'a, str>, Value<'a>) {
+        (TENANT_FIELD.into(), Value::Text(self.tenant.clone()))
+    }
+
+    /// See `Settings::adds_tenant`.
+    pub(crate) fn add_tenant(&self, outputs: &mut [Output<'a>]) {
+        for output in outputs {
+            if let Value::Object(fields) = &mut output.value {
+                fields.push(self.tenant_field());
+            }
+        }
     }
 
     /// Empty if the rule's conditions do not hold. `now` is the time of day.
@@ -179,6 +211,7 @@ impl<'a> Message<'a> {
             schemas: Some(schemas),
             aliases,
             element_id: Some(&element_id),
+            tenant: Some(&self.tenant),
         };
         rule.outputs(fields, &environment, context)
     }
@@ -187,16 +220,31 @@ impl<'a> Message<'a> {
     pub(crate) fn render(
         &self,
         template: &Template,
+        rule: Option<&Rule>,
         element: Option<u32>,
         output: &Value<'_>,
         fields: &Value<'_>,
     ) -> Result<Vec<u8>, EvalError> {
-        let Some(index) = element else {
+        let mut own = Fields::new();
+        if let Some(index) = element {
+            own.push(("id".into(), self.element_id(index).into()));
+        }
+        // The message's tenant must not stand in for a column of that name that has no value.
+        if template.uses(TENANT_FIELD) && rule.is_none_or(|rule| !rule.has_column(TENANT_FIELD)) {
+            own.push(self.tenant_field());
+        }
+        if own.is_empty() {
             return template.render(&[output, fields]);
-        };
-        let id = Value::Object(vec![("id".into(), self.element_id(index).into())]);
-        template.render(&[output, &id, fields])
+        }
+        template.render(&[output, &Value::Object(own), fields])
     }
+}
+
+/// Only the broker publishes under `$SYS/` without a client ID, or with an event's hash. `record`
+/// has the stored names.
+fn is_client_event(topic: &str, record: &Record<'_>) -> bool {
+    let has_event_hash = |client_id| record.publisher == Some(ClientHash::of_events(client_id));
+    topic.starts_with("$SYS/brokers/") && record.author.client_id.is_none_or(has_event_hash)
 }
 
 pub(crate) const fn payload_encoding(is_text: bool) -> &'static str {
@@ -328,4 +376,44 @@ pub(crate) fn rule_filters(rule: &Rule) -> Vec<TopicFilter> {
     topics
         .flat_map(|topic| captured_filters(topic).unwrap_or_default())
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::message_log::Author;
+    use quorate_model::retained::QoS;
+    use quorate_rules::Escape;
+
+    use super::*;
+
+    #[test]
+    fn fields_are_plain_and_name_the_tenant_only_where_that_varies() {
+        let tenant = TenantId::new(7);
+        let topic = tenant.qualify_topic("a/b");
+        let client = tenant.qualify("meter");
+        let record = Record {
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            publisher: None,
+            expires: None,
+            author: Author {
+                client_id: Some(&client),
+                principal: Some(&client),
+            },
+            delay: None,
+            properties: &[],
+            payload: b"21",
+        };
+        let time = Timestamp::default();
+        let id = MessageId::new(time, 0, 0);
+        let message = Message::new(id, "acme".into(), &topic, record, time);
+        let fields = message.fields("node", false);
+        assert_eq!(*fields.get("tenant"), Value::Missing);
+        let spanning = message.fields("node", true);
+        assert_eq!(*spanning.get("tenant"), Value::from("acme"));
+        let text = "${tenant} ${topic} ${clientid} ${username}";
+        let template = Template::parse(text, FIELDS, Escape::None).unwrap();
+        let rendered = message.render(&template, None, None, &fields, &fields);
+        assert_eq!(rendered.unwrap(), b"acme a/b meter meter");
+    }
 }

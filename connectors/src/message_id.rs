@@ -12,6 +12,7 @@ use quorate_model::ids::Timestamp;
 use quorate_model::message_log::{FetchedMessage, Record};
 use quorate_model::object::{ATTEMPT_PROPERTY, ID_PROPERTY, OFFSET_PROPERTY, TIME_PROPERTY};
 use quorate_model::stable_hash::stable_hash;
+use quorate_model::tenant;
 use quorate_mqtt::codec::{UserProperties, parse_properties};
 use quorate_mqtt::packet::PublishProperties;
 use ring::digest::{Context, SHA256};
@@ -66,7 +67,8 @@ impl MessageId {
         }
         let mut buffer = Vec::new();
         let properties = parse_properties(record.properties, &mut buffer).ok()?;
-        let origin = Self::from_origin(properties.user_properties, stored.topic, record.payload)?;
+        let topic = tenant::plain(stored.topic);
+        let origin = Self::from_origin(properties.user_properties, topic, record.payload)?;
         // Unlike a fallback to the local ID, this limit keeps the order of the sender's messages.
         let latest = Timestamp::new(stored.time.get().saturating_add(MAX_LEAD_MS));
         let hash = scoped_hash(stored.topic, record, &properties);
@@ -171,6 +173,7 @@ fn scoped_hash(topic: &str, record: &Record<'_>, properties: &PublishProperties<
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::access::Tenants;
     use quorate_model::cluster::clock::ClockOffset;
     use quorate_model::ids::{Offset, Revision};
     use quorate_model::message_log::{Addressees, Author, LoggedFor};
@@ -240,7 +243,9 @@ mod tests {
                 addressees: Addressees::default(),
                 body: &record.to_bytes(),
             };
-            Message::decode(&stored, self.clock).unwrap().bridged_id
+            let tenants = Tenants::default();
+            let message = Message::decode(&stored, self.clock, &tenants).unwrap();
+            message.bridged_id
         }
     }
 

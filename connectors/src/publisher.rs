@@ -1,5 +1,6 @@
 //! Publishes a connector's messages into this cluster in order, and finds those that Quorate rejects.
 
+use quorate_model::tenant::{TenantId, is_qualified, plain};
 use quorate_mqtt::codec::parse_properties;
 use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
@@ -9,7 +10,7 @@ use crate::local_broker::LocalBroker;
 
 pub(crate) struct Publisher<'a> {
     broker: &'a dyn LocalBroker,
-    /// Also the client ID.
+    /// A stored name, and also the client ID. The messages are published in its tenant.
     principal: String,
     /// The most messages in one call. The broker refuses all that follow a rejected one, so without
     /// a limit, a batch of rejected messages would take quadratic time.
@@ -39,16 +40,24 @@ impl<'a> Publisher<'a> {
         let mut messages = Vec::new();
         for incoming in batch.iter().take(self.window) {
             match incoming {
-                Incoming::Message(message) => messages.push(message),
+                Incoming::Message(message) if is_plain(&message.topic) => messages.push(message),
                 _ if !messages.is_empty() => break,
+                Incoming::Message(message) => {
+                    return self.classify(ReasonCode::TopicNameInvalid, &message.topic);
+                }
                 Incoming::Invalid { reason, .. } => return Ok(Step::Rejected(reason.clone())),
                 Incoming::Skipped => return Ok(Step::Skipped),
             }
         }
+        let tenant = TenantId::of(&self.principal);
+        let mut topics = Vec::with_capacity(messages.len());
+        for message in &messages {
+            topics.push(tenant.qualify_topic(&message.topic));
+        }
         let mut buffers = vec![Vec::new(); messages.len()];
         let mut publications = Vec::with_capacity(messages.len());
-        for (message, buffer) in messages.iter().zip(&mut buffers) {
-            publications.push(publication(message, buffer));
+        for ((message, topic), buffer) in messages.iter().zip(&topics).zip(&mut buffers) {
+            publications.push(publication(message, topic, buffer));
         }
         match self.broker.publish(&self.principal, &publications).await {
             Ok(()) => {
@@ -72,7 +81,7 @@ impl<'a> Publisher<'a> {
             }
             ReasonCode::NotAuthorized => Ok(Step::Rejected(format!(
                 "the user `{}` may not publish to {topic:?}",
-                self.principal
+                plain(&self.principal)
             ))),
             ReasonCode::RetainNotSupported => Ok(Step::Rejected(format!(
                 "the message to {topic:?} cannot be retained: a limit on retained messages is \
@@ -85,11 +94,20 @@ impl<'a> Publisher<'a> {
     }
 }
 
-fn publication<'m>(message: &'m IncomingMessage, buffer: &'m mut Vec<u8>) -> Publication<'m> {
+/// Any other topic could name another tenant, or would be valid only with its prefix.
+fn is_plain(topic: &str) -> bool {
+    !topic.is_empty() && !is_qualified(topic)
+}
+
+fn publication<'m>(
+    message: &'m IncomingMessage,
+    stored_topic: &'m str,
+    buffer: &'m mut Vec<u8>,
+) -> Publication<'m> {
     let mut properties = parse_properties(&message.properties, buffer).unwrap_or_default();
     properties.expiry_s = message.expiry_s;
     Publication {
-        topic: &message.topic,
+        topic: stored_topic,
         payload: &message.payload,
         qos: message.qos,
         retain: message.retain,

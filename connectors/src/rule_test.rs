@@ -1,6 +1,6 @@
 //! Tries a rule on a sample message.
 
-use quorate_model::ids::Timestamp;
+use quorate_model::ids::{TenantId, Timestamp};
 use quorate_model::message_log::{Author, Record};
 use quorate_model::object::SchemaRegistry;
 use quorate_model::retained::QoS;
@@ -14,9 +14,12 @@ use crate::message_id::MessageId;
 use crate::schemas::{compile, latest_ids};
 use crate::settings::InvalidSetting;
 
-/// A message to try a rule on.
+/// A message to try a rule on. Its names are plain.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample<'a> {
+    /// The rule uses this tenant's schemas.
+    pub tenant: TenantId,
+    pub tenant_name: &'a str,
     pub topic: &'a str,
     pub payload: &'a [u8],
     pub qos: QoS,
@@ -54,7 +57,8 @@ pub fn test_rule(
     registry: &SchemaRegistry,
 ) -> Result<RuleOutcome, InvalidSetting> {
     let rule = parse_rule(sql).map_err(InvalidSetting::new)?;
-    let schemas = compile(&rule, &latest_ids(&rule, registry)?, registry)?;
+    let ids = latest_ids(&rule, sample.tenant, registry)?;
+    let schemas = compile(&rule, &ids, registry)?;
     let event = sample_event(sample);
     let mut sample = sample;
     if let Some((topic, payload)) = &event {
@@ -79,8 +83,9 @@ pub fn test_rule(
         payload: sample.payload,
     };
     let id = MessageId::new(sample.time, 0, 0);
-    let message = Message::new(id, sample.topic, record, sample.time);
-    let fields = message.fields(sample.node);
+    let tenant = sample.tenant_name.into();
+    let message = Message::new(id, tenant, sample.topic, record, sample.time);
+    let fields = message.fields(sample.node, false);
     let outputs = match message.evaluate(&rule, &fields, sample.time, &schemas, None) {
         Ok(outputs) if outputs.is_empty() => return Ok(RuleOutcome::without_output(&rule)),
         Ok(outputs) => outputs,
@@ -138,6 +143,8 @@ mod tests {
 
     fn outcome(sql: &str, topic: &str, payload: &[u8]) -> RuleOutcome {
         let sample = Sample {
+            tenant: TenantId::new(7),
+            tenant_name: "acme",
             topic,
             payload,
             qos: QoS::AtLeastOnce,
@@ -160,6 +167,16 @@ mod tests {
             RuleOutcome::Output(expected.into())
         );
         assert_eq!(outcome(sql, "u", b""), RuleOutcome::OtherTopic);
+    }
+
+    #[test]
+    fn tenant_is_selected_only_by_name() {
+        assert_eq!(
+            outcome(r#"SELECT tenant FROM "t" WHERE tenant = 'acme'"#, "t", b""),
+            RuleOutcome::Output(r#"{"tenant":"acme"}"#.into())
+        );
+        let all = outcome(r#"SELECT * FROM "t""#, "t", b"");
+        assert!(matches!(all, RuleOutcome::Output(json) if !json.contains("tenant")));
     }
 
     #[test]

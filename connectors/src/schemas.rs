@@ -1,6 +1,7 @@
 //! Binds rules to versions of the cluster's Protobuf schemas, and decodes payloads for display.
 
 use quorate_model::object::{MAX_SCHEMA_BYTES, ObjectName, ObjectSpec, SchemaId, SchemaRegistry};
+use quorate_model::tenant::{TenantId, plain};
 use quorate_rules::{Descriptors, MAX_DESCRIPTOR_SET_BYTES, Rule, Schemas, sparkplug};
 
 use crate::message::parse_rule;
@@ -22,12 +23,16 @@ pub fn is_needed_by(sql: &str) -> bool {
     parse_rule(sql).is_ok_and(|rule| !rule.schema_uses().is_empty())
 }
 
-/// Gives a sink the latest version of each schema that its rule names. Fails if one of those is
-/// missing, or lacks a type.
-pub fn pin(draft: &mut ObjectSpec, registry: &SchemaRegistry) -> Result<(), InvalidSetting> {
+/// Gives a sink of `tenant` the latest version of each schema that its rule names. Fails if one of
+/// those is missing, or lacks a type.
+pub fn pin(
+    draft: &mut ObjectSpec,
+    tenant: TenantId,
+    registry: &SchemaRegistry,
+) -> Result<(), InvalidSetting> {
     let mut ids = Vec::new();
     if let Some(rule) = rule_of(draft) {
-        ids = latest_ids(&rule, registry)?;
+        ids = latest_ids(&rule, tenant, registry)?;
         compile(&rule, &ids, registry)?;
     }
     if ids != draft.schemas()
@@ -50,7 +55,7 @@ pub fn check_replacement(
     };
     let mut schemas = compile(&rule, sink.schemas(), registry)?;
     let replacement = Descriptors::parse(descriptor_set).map_err(InvalidSetting::new)?;
-    schemas.insert(name.as_str(), replacement);
+    schemas.insert(name.plain(), replacement);
     rule.check_schemas(&schemas).map_err(InvalidSetting::new)
 }
 
@@ -60,11 +65,12 @@ fn rule_of(spec: &ObjectSpec) -> Option<Rule> {
 
 pub(crate) fn latest_ids(
     rule: &Rule,
+    tenant: TenantId,
     registry: &SchemaRegistry,
 ) -> Result<Vec<SchemaId>, InvalidSetting> {
     let mut ids = Vec::new();
     for usage in rule.schema_uses() {
-        let name = ObjectName::new(usage.schema.as_str()).ok();
+        let name = ObjectName::in_tenant(tenant, &usage.schema).ok();
         let Some(schema) = name.and_then(|name| registry.latest(&name)) else {
             return Err(InvalidSetting::new(format!(
                 "there is no schema named `{}`; add it with `quorate schema create`",
@@ -90,7 +96,7 @@ pub(crate) fn compile(
         let stored =
             stored.ok_or_else(|| InvalidSetting::new(format!("schema {id} is missing")))?;
         let descriptors = Descriptors::parse(&stored.descriptor_set);
-        schemas.insert(id.name.as_str(), descriptors.map_err(InvalidSetting::new)?);
+        schemas.insert(id.name.plain(), descriptors.map_err(InvalidSetting::new)?);
     }
     rule.check_schemas(&schemas).map_err(InvalidSetting::new)?;
     Ok(schemas)
@@ -112,7 +118,7 @@ impl PayloadDecoder {
 
     /// `None` if the payload has no known format, is malformed, or is too large to show.
     pub fn decode(&self, topic: &str, payload: &[u8]) -> Option<String> {
-        let value = if sparkplug::Topic::parse(topic).is_some() {
+        let value = if sparkplug::Topic::parse(plain(topic)).is_some() {
             sparkplug::decode(payload, None)
         } else {
             let (descriptors, message_type) = self.protobuf.as_ref()?;

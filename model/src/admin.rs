@@ -11,15 +11,24 @@ use thiserror::Error;
 
 use crate::access::{PasswordHash, UserName};
 use crate::digest::RowHasher;
-use crate::ids::{ApiKeyId, Timestamp};
+use crate::ids::{ApiKeyId, TenantId, Timestamp};
 use crate::limits::{MAX_API_KEY_NAME_BYTES, MAX_API_KEYS, MAX_OPERATORS, MAX_PASSWORD_HASH_BYTES};
 use crate::table::Schema;
+use crate::tenant;
 
 /// The audit log's name for a caller on a node's Unix socket.
 pub const SOCKET_ACTOR: &str = "admin.sock";
 
 /// The audit log's action for messages that were published over HTTP.
 pub const PUBLISH_ACTION: &str = "message.publish";
+
+/// Starts the actor of a caller that is confined to a tenant: `tenant:NAME/ACTOR`.
+const TENANT_ACTOR_PREFIX: &str = "tenant:";
+
+/// The audit log's name for `actor`, which is confined to `tenant`.
+pub fn confined_actor(tenant: &str, actor: &str) -> String {
+    format!("{TENANT_ACTOR_PREFIX}{tenant}/{actor}")
+}
 
 /// The SHA-256 hash of a key's 256-bit secret, which is too long to guess from the hash.
 pub type KeyHash = [u8; 32];
@@ -34,6 +43,7 @@ pub enum Role {
 pub struct ApiKey {
     pub hash: KeyHash,
     pub role: Role,
+    /// Qualified with the key's tenant. A tenant's key without a label has only the prefix.
     pub name: Option<String>,
     /// Set for a login key. [`ApiKey::holder`] interprets it together with `name`, because cluster
     /// version 3 fixes this type's layout.
@@ -47,9 +57,18 @@ impl ApiKey {
         self.expires.is_some_and(|expires| expires <= now)
     }
 
+    /// The tenant to which the key is confined, as its name or else its operator's shows. A key of
+    /// the default tenant is not confined.
+    pub fn tenant(&self) -> TenantId {
+        let operator = self.operator.as_ref().map(UserName::as_str);
+        TenantId::of(self.name.as_deref().or(operator).unwrap_or_default())
+    }
+
     pub fn holder(&self) -> Holder<'_> {
-        match (&self.operator, self.name.as_deref()) {
-            (None, label) => Holder::Bearer { label },
+        match (&self.operator, self.name.as_deref().map(tenant::plain)) {
+            (None, label) => Holder::Bearer {
+                label: label.filter(|label| !label.is_empty()),
+            },
             (Some(name), None) => Holder::Operator(name),
             (Some(id), Some(name)) => {
                 let id = id.as_str();
@@ -112,7 +131,14 @@ impl Person {
     }
 
     pub fn name(&self) -> &str {
-        &self.name
+        tenant::plain(&self.name)
+    }
+
+    /// The same person, whose logins are confined to `tenant`.
+    #[must_use]
+    pub fn in_tenant(mut self, tenant: TenantId) -> Self {
+        self.name = tenant.qualify(self.name()).into_owned();
+        self
     }
 }
 
@@ -192,6 +218,19 @@ impl AdminCommand {
         }
     }
 
+    /// The tenant of the key or operator that the command adds, if any.
+    pub(crate) fn tenant(&self) -> TenantId {
+        match self {
+            Self::CreateKey { name, .. } => TenantId::of(name.as_deref().unwrap_or_default()),
+            Self::AddOperator { name, .. } | Self::LogIn { name, .. } => name.tenant(),
+            Self::LogInPerson(login) => TenantId::of(&login.person.name),
+            Self::RevokeKey { .. }
+            | Self::SetPassword { .. }
+            | Self::RemoveOperator { .. }
+            | Self::RecordBackup => TenantId::DEFAULT,
+        }
+    }
+
     /// The total length of the command's strings.
     pub(crate) fn text_bytes(&self) -> usize {
         match self {
@@ -219,7 +258,7 @@ pub enum AdminRejection {
     NoSuchKey(ApiKeyId),
     #[error("API key ID {0} is already in use")]
     KeyIdInUse(ApiKeyId),
-    #[error("a cluster can have at most {MAX_API_KEYS} API keys")]
+    #[error("there is no room for more API keys; the limit is at most {MAX_API_KEYS}")]
     TooManyKeys,
     #[error(
         "an API key's name must have 1 to {MAX_API_KEY_NAME_BYTES} bytes and no control characters"
@@ -229,7 +268,7 @@ pub enum AdminRejection {
     OperatorExists(UserName),
     #[error("there is no operator {0:?}")]
     NoSuchOperator(UserName),
-    #[error("a cluster can have at most {MAX_OPERATORS} operators")]
+    #[error("there is no room for more operators; the limit is at most {MAX_OPERATORS}")]
     TooManyOperators,
     #[error("a password hash must not exceed {MAX_PASSWORD_HASH_BYTES} bytes")]
     HashTooLong,
@@ -250,6 +289,12 @@ pub struct AuditRecord {
 }
 
 impl AuditRecord {
+    /// The name of the tenant to which the actor is confined, if it is.
+    pub(crate) fn tenant(&self) -> Option<&str> {
+        let (tenant, _) = (self.actor.strip_prefix(TENANT_ACTOR_PREFIX)?).split_once('/')?;
+        Some(tenant)
+    }
+
     pub(crate) fn text_bytes(&self) -> usize {
         self.actor.len() + self.node.len() + self.action.len() + self.target.len()
     }
@@ -283,8 +328,10 @@ pub(crate) struct Operators;
 /// Keyed by increasing numbers, starting at 1.
 pub(crate) struct AuditLog;
 /// The audit entries for publishes, which have a limit of their own so that they cannot displace
-/// the others. Both tables take their keys from one sequence.
+/// the others. All three tables take their keys from one sequence.
 pub(crate) struct PublishAuditLog;
+/// The audit entries of callers that are confined to a tenant, which are apart for the same reason.
+pub(crate) struct TenantAuditLog;
 
 impl Schema for ApiKeys {
     const TAG: u8 = 22;
@@ -349,6 +396,20 @@ impl Schema for AuditLog {
 
 impl Schema for PublishAuditLog {
     const TAG: u8 = 29;
+    type Key = u64;
+    type Value = AuditEntry;
+
+    fn hash(id: &u64, entry: &AuditEntry, hasher: &mut RowHasher) {
+        AuditLog::hash(id, entry, hasher);
+    }
+
+    fn row_bytes(id: &u64, entry: &AuditEntry) -> usize {
+        AuditLog::row_bytes(id, entry)
+    }
+}
+
+impl Schema for TenantAuditLog {
+    const TAG: u8 = 139;
     type Key = u64;
     type Value = AuditEntry;
 

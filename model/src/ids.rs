@@ -42,7 +42,12 @@ integer_newtype! {
     NodeId(u64), "{:016x}"
 }
 integer_newtype! {
-    /// Identifies an ACL rule. Rules are numbered from 1 in the order in which they were added.
+    /// Identifies a tenant, even among successive ones with the same name.
+    TenantId(u32), "{}"
+}
+integer_newtype! {
+    /// Identifies an ACL rule and its tenant. Rules are numbered from 1 in the order in which they
+    /// were added.
     RuleId(u64), "{}"
 }
 integer_newtype! {

@@ -7,7 +7,8 @@
 //!
 //! The modules, from the lowest layer up. A module imports only from those listed before it.
 //!
-//! - `ids`, `limits`, `timing`, `text`, `histogram`, `version`: basic types and constants.
+//! - `ids`, `limits`, `timing`, `histogram`, `version`: basic types and constants.
+//! - `tenant`, `text`: qualifies names with their tenant, and validates them.
 //! - `workers`: the threads that a driver may lend.
 //! - `fair_map`: a bounded map for what a node remembers about clients. It is not replicated.
 //! - `frame`: the versioned, checksummed container used on disk and on the wire.
@@ -16,7 +17,7 @@
 //! - `quota`: the configurable limits on what clients store.
 //! - `topic`: topic names and filters, and filter matching.
 //! - `object`: the definitions of streams and queues.
-//! - `retained`, `access`: retained messages; users, principals and ACL rules.
+//! - `retained`, `access`: retained messages; tenants, users, principals and ACL rules.
 //! - `admin`: API keys, operator accounts and the audit log.
 //! - `session`: client ownership, persistent sessions, wills and client events.
 //! - `stored_message`: the encoding of the messages in the message log.
@@ -53,6 +54,7 @@ pub mod retained;
 pub mod session;
 pub mod stable_hash;
 pub mod state;
+pub mod tenant;
 pub mod text;
 pub mod timing;
 pub mod version;

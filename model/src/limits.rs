@@ -45,18 +45,36 @@ pub const MAX_RULE_TEXT_BYTES: usize = 1024;
 /// Maximum number of edits in one step of an import. Bounds the work of one Raft entry.
 pub const MAX_STAGED_EDITS: usize = 1_000;
 
-/// Maximum number of valid API keys, not counting login keys.
+pub const MAX_TENANTS: usize = 100_000;
+pub const MAX_TENANT_NAME_BYTES: usize = 64;
+/// Applies to a tenant's allowed targets, and to its CAs.
+pub const MAX_TENANT_LIST_LEN: usize = 64;
+/// A reactor evaluates a scope's rules for each new topic, while other tenants' clients wait.
+pub const MAX_TENANT_RULES_PER_SCOPE: usize = 1_000;
+pub const MAX_TENANT_REGEX_RULES_PER_SCOPE: usize = 8;
+
+/// Maximum number of valid API keys of one tenant, not counting login keys.
 pub const MAX_API_KEYS: usize = 1_000;
 pub const MAX_API_KEY_NAME_BYTES: usize = 128;
+/// Maximum number of operators of one tenant.
 pub const MAX_OPERATORS: usize = 1_000;
+/// Applies to the API keys of all tenants but the default one together, and to their operators. It
+/// also bounds the work of adding a key, which visits all others.
+pub const MAX_CONFINED_CREDENTIALS: usize = 30_000;
+/// Login keys of a tenant other than the default one. A further one revokes its oldest.
+pub const MAX_LOGINS_PER_TENANT: usize = 256;
 /// A further login revokes the operator's oldest login key.
 pub const MAX_LOGINS_PER_OPERATOR: usize = 16;
-/// Login keys of all people from an identity provider together. A further one revokes the oldest.
+/// Login keys of all unconfined people from an identity provider. A further one revokes the oldest.
 pub const MAX_PERSON_LOGINS: usize = 4_000;
 /// Number of audit entries retained, not counting those for publishes; older entries are dropped.
 pub const MAX_AUDIT_ENTRIES: usize = 10_000;
 /// Number of audit entries retained for publishes over HTTP.
 pub const MAX_PUBLISH_AUDIT_ENTRIES: usize = 2_000;
+/// Number of audit entries retained for all callers that are confined to a tenant.
+pub const MAX_CONFINED_AUDIT_ENTRIES: usize = 10_000;
+/// How many of those one tenant can take with its changes, and again with its publishes.
+pub const MAX_AUDIT_ENTRIES_PER_TENANT: usize = 500;
 /// Longer fields of an audit entry are truncated.
 pub const MAX_AUDIT_TEXT_BYTES: usize = 1024;
 
@@ -103,6 +121,11 @@ pub enum CommandLimit {
     AuthorityKey,
     Quota(Resource, Scope),
     Shards,
+    TenantConnections,
+    TenantSessions,
+    TenantStoredBytes,
+    /// The same limit, exceeded by what an object reserves.
+    TenantReservedBytes,
 }
 
 /// What a quota limits.
@@ -179,6 +202,13 @@ impl std::fmt::Display for CommandLimit {
             Self::BanText => "the length of a ban's subject or reason",
             Self::Bans => "the number of bans",
             Self::Shards => "the number of shards",
+            Self::TenantConnections => "the number of the tenant's connections",
+            Self::TenantSessions => "the number of the tenant's persistent sessions",
+            Self::TenantStoredBytes => "the size of the tenant's stored data",
+            Self::TenantReservedBytes => {
+                "the tenant's stored data, in which each stream, queue, sink and source counts \
+                 with its size limit (twice if it holds both messages and dead letters),"
+            }
             Self::Tokens => "the number of tokens",
             Self::AuthorityCertificate => "the size of a CA certificate",
             Self::AuthorityKey => "the size of a CA key",

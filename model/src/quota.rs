@@ -2,14 +2,17 @@
 //!
 //! Each table has a *ceiling*, in bytes of estimated memory. One principal may use a share of it,
 //! and the last part is a *reserve* for principals that use little. An anonymous client is a
-//! principal of its own. Only growth is checked, so lowering a quota evicts nothing.
+//! principal of its own, and a tenant other than the default one counts as one principal. Only
+//! growth is checked, so lowering a quota evicts nothing.
 //!
 //! The quotas are part of the cluster state, so that every replica applies the same ones.
+
+use std::borrow::Cow;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::digest::RowHasher;
-use crate::ids::Digest;
+use crate::ids::{Digest, TenantId};
 use crate::limits::{CommandLimit, Resource, Scope};
 use crate::packed::Counters;
 use crate::table::Row;
@@ -19,6 +22,80 @@ use crate::topic::shape::{PrincipalShapes, Shape, ShapeSet};
 pub const SMALL_USAGE_BYTES: u64 = 16 * 1024;
 
 const GIB: u64 = 1 << 30;
+
+/// The upper half of each tenant's key. The keys of principals are hashes.
+const TENANT_KEY_TAG: u64 = 0x7465_6e61;
+
+/// The name under which a client counts where principals have shares. `None` for an anonymous
+/// client of the default tenant.
+pub fn holder_name(tenant: TenantId, user: Option<&str>) -> Option<Cow<'_, str>> {
+    if tenant.is_default() {
+        return user.map(Cow::Borrowed);
+    }
+    Some(tenant.qualify(""))
+}
+
+impl TenantId {
+    /// Stands for all of the tenant's clients among the keys of principals. `None` for the default
+    /// tenant, whose principals count one by one.
+    #[inline]
+    pub const fn holder_key(self) -> Option<u64> {
+        if self.is_default() {
+            return None;
+        }
+        Some(TENANT_KEY_TAG << 32 | self.get() as u64)
+    }
+
+    /// The inverse of [`Self::holder_key`].
+    pub const fn of_holder_key(key: u64) -> Option<Self> {
+        if key >> 32 != TENANT_KEY_TAG {
+            return None;
+        }
+        Some(Self::new(key as u32))
+    }
+}
+
+/// What a tenant has in the tables of clients, which only cores hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TenantClients {
+    /// The persistent ones.
+    pub sessions: u64,
+    /// Includes their subscriptions, and the logged groups.
+    pub session_bytes: u64,
+    pub will_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TenantRetained {
+    pub messages: u64,
+    pub bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TenantObjects {
+    pub count: u64,
+    /// Size limits can be as large as `u64::MAX`.
+    pub(crate) reserved_bytes: u128,
+}
+
+impl TenantObjects {
+    /// The most that the objects can hold.
+    pub fn reserved_bytes(self) -> u64 {
+        u64::try_from(self.reserved_bytes).unwrap_or(u64::MAX)
+    }
+}
+
+/// The most that the delayed messages of a tenant with this `max_stored_bytes` may take.
+pub const fn tenant_delayed_limit(max_stored_bytes: u64) -> u64 {
+    max_stored_bytes / 4
+}
+
+/// The most that its sessions' backlog may take, while `state_bytes` are in the cluster state. The
+/// minimum keeps a client that retains much from having the others' messages dropped.
+pub fn tenant_backlog_limit(max_stored_bytes: u64, state_bytes: u64) -> u64 {
+    let remainder = max_stored_bytes.saturating_sub(state_bytes);
+    remainder.max(max_stored_bytes / 4)
+}
 
 /// The keys of the `[quotas]` section. `u64::MAX` stands for no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -41,6 +118,20 @@ pub struct Quotas {
 pub struct Exceeded {
     pub kind: CommandLimit,
     pub limit: u64,
+}
+
+impl Exceeded {
+    /// Checks `usage` against one of a tenant's quotas.
+    pub(crate) fn check(
+        kind: CommandLimit,
+        quota: Option<u64>,
+        usage: impl FnOnce() -> u64,
+    ) -> Result<(), Self> {
+        match quota {
+            Some(limit) if usage() > limit => Err(Self { kind, limit }),
+            _ => Ok(()),
+        }
+    }
 }
 
 impl Quotas {
@@ -118,8 +209,8 @@ impl Quotas {
         Ok(())
     }
 
-    /// Checks whether a client of `user` may subscribe with a complex shape. `is_first_of_client`
-    /// matters only if the client is anonymous.
+    /// Checks whether a client with the [`holder_name`] `user` may subscribe with a complex shape.
+    /// `is_first_of_client` matters only if it has none.
     pub fn check_shape(
         &self,
         shape: &Shape,

@@ -4,6 +4,7 @@
 //! Rows live in a copy-on-write map, so a clone takes constant time and is unaffected by later
 //! writes. Snapshots are encoded from such clones while further Raft entries are applied.
 
+use crate::ids::TenantId;
 use std::borrow::Borrow;
 use std::ops::{Bound, RangeBounds};
 
@@ -79,6 +80,34 @@ impl<S: Schema> Table<S> {
     {
         let bounds = (Bound::Included(from), Bound::Unbounded);
         self.rows.range::<_, str>(bounds)
+    }
+
+    /// The rows of one tenant, from the stored text `from` on.
+    pub(crate) fn of_tenant(
+        &self,
+        tenant: TenantId,
+        from: &str,
+    ) -> impl Iterator<Item = (&S::Key, &S::Value)> + use<'_, S>
+    where
+        S::Key: Borrow<str>,
+    {
+        let parts = tenant.ranges().map(|range| {
+            let bounds = range.bounds_from(from);
+            bounds.map(|bounds| self.rows.range::<_, str>(bounds))
+        });
+        parts.into_iter().flatten().flatten()
+    }
+
+    /// The number of a tenant's rows. The work is at most proportional to it.
+    pub(crate) fn count_of_tenant(&self, tenant: TenantId) -> usize
+    where
+        S::Key: Borrow<str>,
+    {
+        tenant.part_of(self.len(), |range| {
+            let bounds = range.bounds_from("");
+            let rows = bounds.map(|bounds| self.rows.range::<_, str>(bounds));
+            rows.into_iter().flatten().map(|_| 1)
+        })
     }
 
     /// The rows that `later`, a modified clone, has added, replaced or removed. Subtrees that the

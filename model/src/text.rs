@@ -9,6 +9,8 @@ use rkyv::with::{ArchiveWith, DeserializeWith, SerializeWith};
 use rkyv::{Place, SerializeUnsized};
 use thiserror::Error;
 
+use crate::tenant;
+
 /// Maximum length of an MQTT string, which has a 16-bit length prefix.
 pub const MAX_TEXT_BYTES: usize = 65_535;
 
@@ -19,6 +21,8 @@ pub enum TextError {
     TooLong { bytes: usize },
     #[error("the string contains U+0000 at byte {at}, which MQTT forbids")]
     Nul { at: usize },
+    #[error("the string starts with `$` and U+001E or U+001F, which is reserved for tenants")]
+    Qualified,
 }
 
 /// Checks the MQTT string rules that `str` does not already guarantee: the length limit and no
@@ -31,6 +35,14 @@ pub fn check(text: &str) -> Result<(), TextError> {
         Some(at) => Err(TextError::Nul { at }),
         None => Ok(()),
     }
+}
+
+/// Checks that a name from outside the cluster cannot pass for that of another tenant.
+pub(crate) fn check_plain(text: &str) -> Result<(), TextError> {
+    if tenant::is_qualified(text) {
+        return Err(TextError::Qualified);
+    }
+    Ok(())
 }
 
 /// Whether `text` has a control character or a Unicode non-character. MQTT discourages both, and

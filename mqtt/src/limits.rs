@@ -1,5 +1,6 @@
 //! Broker-wide limits and optional MQTT features, applied to every client.
 
+use quorate_model::tenant;
 use std::num::NonZeroU16;
 
 use quorate_model::retained::QoS;
@@ -58,10 +59,10 @@ pub struct Limits {
 
 impl Limits {
     /// Whether `topic` has more than `max_topic_levels` levels. Topics that are too short to exceed
-    /// the limit are not scanned.
+    /// the limit are not scanned. The prefix of a tenant does not count.
     pub fn has_too_many_levels(&self, topic: &str) -> bool {
         let limit = self.max_topic_levels;
-        topic.len() >= limit && topic.split('/').nth(limit).is_some()
+        topic.len() >= limit && tenant::plain(topic).split('/').nth(limit).is_some()
     }
 
     /// Whether `text` has a character that is not allowed.

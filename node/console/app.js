@@ -6,11 +6,17 @@ import { descendant } from './lib/dom.js';
 import { watchHealth } from './lib/health.js';
 import { finishLogin, isCallback } from './lib/oidc.js';
 import { currentPath, param } from './lib/router.js';
-import { identity, logInWithKey, onSessionChange, resumeSession } from './lib/session.js';
+import {
+  identity,
+  isConfined,
+  logInWithKey,
+  onSessionChange,
+  resumeSession,
+} from './lib/session.js';
 import { createShell } from './lib/shell.js';
 import { restoreTheme } from './lib/theme.js';
 import { loginPage } from './pages/login.js';
-import { NAVIGATION, findRoute } from './routes.js';
+import { findRoute, navigation } from './routes.js';
 
 const root = present(document.getElementById('app'));
 /** @type {?ReturnType<typeof createShell>} */
@@ -36,9 +42,11 @@ function showSession(error) {
   sessionLifetime.abort();
   sessionLifetime = new AbortController();
   if (identity) {
-    watchCluster(sessionLifetime.signal);
-    watchHealth(sessionLifetime.signal);
-    shell = createShell(NAVIGATION, sessionLifetime.signal);
+    if (!isConfined()) {
+      watchCluster(sessionLifetime.signal);
+      watchHealth(sessionLifetime.signal);
+    }
+    shell = createShell(navigation(), sessionLifetime.signal);
     root.replaceChildren(shell.element);
     showPage();
   } else {

@@ -1,5 +1,6 @@
 /** Every page of the console, and its place in the navigation. */
 
+import { currentTenant, isConfined } from './lib/session.js';
 import { alarmsPage } from './pages/alarms.js';
 import { apiKeysPage } from './pages/api-keys.js';
 import { auditPage } from './pages/audit.js';
@@ -37,6 +38,8 @@ import { sourcesPage } from './pages/sources.js';
 import { streamPage } from './pages/stream.js';
 import { streamsPage } from './pages/streams.js';
 import { subscribersPage } from './pages/subscribers.js';
+import { tenantOverviewPage } from './pages/tenant-overview.js';
+import { tenantsPage } from './pages/tenants.js';
 import { tokensPage } from './pages/tokens.js';
 import { topicsPage } from './pages/topics.js';
 import { tracePage } from './pages/trace.js';
@@ -57,31 +60,50 @@ import { usersPage } from './pages/users.js';
  * @property {string} title
  * @property {(signal: AbortSignal) => Page} page The signal aborts when the page is left.
  * @property {IconName} [icon]
+ * @property {boolean} [isClusterWide] Whether it is the same in every tenant, and closed to a key
+ *   that is confined to one.
  * @property {Route} [parent] The list that a detail page belongs to.
  * @property {string} [subject] The parameter that names what a detail page shows.
  *
  * @typedef {{title?: string, routes: Array<Route & {icon: IconName}>}} RouteGroup
  */
 
+/** @param {Route & {icon: IconName}} route */
+const clusterWide = (route) => ({ ...route, isClusterWide: true });
+
+/** @param {AbortSignal} signal */
+const homePage = (signal) => (currentTenant() ? tenantOverviewPage(signal) : overviewPage(signal));
+
 /** @type {RouteGroup[]} */
-export const NAVIGATION = [
+const NAVIGATION = [
   {
     routes: [
-      { path: '/', title: 'Overview', icon: 'gauge', page: overviewPage },
+      { path: '/', title: 'Overview', icon: 'gauge', page: homePage },
       { path: '/topics', title: 'Topic tree', icon: 'tree', page: topicsPage },
       { path: '/traffic', title: 'Traffic', icon: 'bars', page: trafficPage },
-      { path: '/alarms', title: 'Alarms', icon: 'bell', page: alarmsPage },
+      clusterWide({ path: '/alarms', title: 'Alarms', icon: 'bell', page: alarmsPage }),
     ],
   },
   {
     title: 'Cluster',
     routes: [
-      { path: '/cluster', title: 'Topology', icon: 'network', page: clusterPage },
-      { path: '/listeners', title: 'Listeners', icon: 'port', page: listenersPage },
-      { path: '/operations', title: 'Operations', icon: 'server', page: operationsPage },
-      { path: '/shards', title: 'Message log', icon: 'database', page: shardsPage },
-      { path: '/history', title: 'Membership history', icon: 'history', page: historyPage },
-      { path: '/tokens', title: 'Join tokens', icon: 'ticket', page: tokensPage },
+      clusterWide({ path: '/cluster', title: 'Topology', icon: 'network', page: clusterPage }),
+      clusterWide({ path: '/listeners', title: 'Listeners', icon: 'port', page: listenersPage }),
+      clusterWide({ path: '/tenants', title: 'Tenants', icon: 'building', page: tenantsPage }),
+      clusterWide({
+        path: '/operations',
+        title: 'Operations',
+        icon: 'server',
+        page: operationsPage,
+      }),
+      clusterWide({ path: '/shards', title: 'Message log', icon: 'database', page: shardsPage }),
+      clusterWide({
+        path: '/history',
+        title: 'Membership history',
+        icon: 'history',
+        page: historyPage,
+      }),
+      clusterWide({ path: '/tokens', title: 'Join tokens', icon: 'ticket', page: tokensPage }),
     ],
   },
   {
@@ -121,14 +143,19 @@ export const NAVIGATION = [
   {
     title: 'Access',
     routes: [
-      { path: '/authenticators', title: 'Authenticators', icon: 'lock', page: authenticatorsPage },
+      clusterWide({
+        path: '/authenticators',
+        title: 'Authenticators',
+        icon: 'lock',
+        page: authenticatorsPage,
+      }),
       { path: '/users', title: 'Users', icon: 'user', page: usersPage },
       { path: '/rules', title: 'Rules', icon: 'shield', page: rulesPage },
       { path: '/bans', title: 'Bans', icon: 'ban', page: bansPage },
       { path: '/revocations', title: 'Revocations', icon: 'unplug', page: revocationsPage },
       { path: '/api-keys', title: 'API keys', icon: 'key', page: apiKeysPage },
       { path: '/operators', title: 'Operators', icon: 'badge', page: operatorsPage },
-      { path: '/audit', title: 'Audit log', icon: 'list', page: auditPage },
+      clusterWide({ path: '/audit', title: 'Audit log', icon: 'list', page: auditPage }),
     ],
   },
   {
@@ -136,7 +163,7 @@ export const NAVIGATION = [
     routes: [
       { path: '/publish', title: 'Publish and subscribe', icon: 'send', page: publishPage },
       { path: '/trace', title: 'Live trace', icon: 'pulse', page: tracePage },
-      { path: '/config', title: 'Configuration', icon: 'sliders', page: configPage },
+      clusterWide({ path: '/config', title: 'Configuration', icon: 'sliders', page: configPage }),
     ],
   },
 ];
@@ -166,11 +193,22 @@ const DETAILS = [
   },
 ];
 
+/** @param {Route} route */
+function isOpen(route) {
+  return !isConfined() || !(route.parent ?? route).isClusterWide;
+}
+
+/** The pages that the operator's key can use. */
+export function navigation() {
+  const groups = NAVIGATION.map((group) => ({ ...group, routes: group.routes.filter(isOpen) }));
+  return groups.filter((group) => group.routes.length > 0);
+}
+
 /**
  * @param {string} path
  * @returns {Route}
  */
 export function findRoute(path) {
-  const detail = DETAILS.find((route) => route.path === path);
-  return listed(path) ?? detail ?? { path, title: 'Page not found', page: notFoundPage };
+  const route = listed(path) ?? DETAILS.find((detail) => detail.path === path);
+  return route && isOpen(route) ? route : { path, title: 'Page not found', page: notFoundPage };
 }

@@ -40,6 +40,26 @@ export type Body<M extends Method, P> =
 export type Result<M extends Method, P> =
   Operation<M, P> extends { responses: infer R } ? Json<Success<R>> : never;
 
+type FirstSegment<P> = P extends `${infer First}/${string}` ? First : P;
+
+/** The paths whose operation takes the parameter `tenant`, or with `false`, those that refuse it. */
+type PathByScope<IsScoped extends boolean> = {
+  [M in Method]: {
+    [P in Path<M>]: ('tenant' extends keyof Query<M, P> ? true : false) extends IsScoped
+      ? P
+      : never;
+  }[Path<M>];
+}[Method];
+
+/** `tenants/{name}` takes the parameter only to be open to the tenant's own keys. */
+type Mixed = Exclude<FirstSegment<PathByScope<true>> & FirstSegment<PathByScope<false>>, 'tenants'>;
+
+/**
+ * The first segments of the paths that concern the whole cluster. The console tells them apart by
+ * nothing else, so a segment with both kinds of operations becomes a key that the list lacks.
+ */
+export type ClusterWide = FirstSegment<PathByScope<false>> | `only some of ${Mixed}`;
+
 /**
  * Rejects the properties that `Known` lacks. TypeScript does so only in an object literal, and
  * would miss a renamed optional field in a variable or a spread.

@@ -30,7 +30,7 @@ impl WatchedFile for DeclarationsFile {
     async fn apply(self, node: &LocalNode, _: ClusterId) -> Result<(), Problem> {
         let plan = apply_declarations_file(node, &self.0).await?;
         tracing::info!(
-            changed = plan.changes.len(),
+            changed = plan.schemas.len() + plan.changes.len(),
             unchanged = plan.unchanged,
             undeclared = plan.undeclared,
             "applied the declarations file"

@@ -34,6 +34,7 @@ const PAGES = {
     await tab.sees('To enable it', tab.region('JWT'));
   },
   Topology: row('Nodes', 'Leader'),
+  Tenants: (tab) => tab.sees('No tenants'),
   Operations: row('Releases', 'core1@'),
   'Message log': row('Shards', 'Streams, queues', 'Available', 'Leader'),
   'Membership history': row('Membership history', 'core2@127.0.0.1 joined'),
@@ -53,6 +54,7 @@ const PAGES = {
   'Delayed messages': row('Delayed messages', 'reports/weekly'),
   Sinks: row('Sinks', 'webhook', 'Failing'),
   Sources: row('Sources', 'factory', 'Failing'),
+  Schemas: (tab) => tab.sees('No schemas'),
   async 'SQL rule tester'(tab) {
     await tab.button('Test').click();
     await tab.sees('"temperature": 31.5', tab.region('Result'));

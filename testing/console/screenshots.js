@@ -8,6 +8,22 @@ const { waitUntil } = require('./support/wait');
 /** The shortest time range of the overview's charts. */
 const HISTORY_MS = 5 * 60_000;
 
+async function addTenants(cluster) {
+  const quotas = { max_sessions: 1000, max_stored_bytes: '1GB', max_message_rate: 500 };
+  for (const [name, clients] of Object.entries({ acme: 17, globex: 6, initech: 0 })) {
+    const settings = { name, ...quotas, max_connections: 20, allowed_targets: ['203.0.113.0/24'] };
+    await cluster.post('tenants', settings);
+    await cluster.post(`users?tenant=${name}`, { name: 'meter', password: 'secret' });
+    await cluster.post(`streams?tenant=${name}`, { name: 'readings', topics: ['readings/#'] });
+    const login = { username: `${name}:meter`, password: 'secret' };
+    for (let number = 0; number < clients; number++) {
+      const client = await cluster.connect(`meter-${number}`, login);
+      setInterval(() => client.publish(`readings/${number}`, '{"power_kw": 3.2}'), 200).unref();
+    }
+  }
+  await cluster.call('PATCH', 'tenants/initech', { suspended: true });
+}
+
 async function capture(tab, folder) {
   async function save(name, colorScheme = 'light') {
     await tab.loaded();
@@ -46,6 +62,16 @@ async function capture(tab, folder) {
 
   await tab.visit('Retained messages');
   await save('console-retained');
+
+  // After the other pages, which are shown without the tenant selector.
+  await addTenants(tab.cluster);
+  await tab.page.reload();
+  await tab.visit('Tenants');
+  await tab.seesRow('Tenants', 'acme', '17 of 20');
+  await save('console-tenants');
+  await tab.link('Open', tab.rows('Tenants', 'acme')).click();
+  await tab.sees('acme:USER');
+  await save('console-tenant');
 
   // The login page does not contact the provider.
   const values = {

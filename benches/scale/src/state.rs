@@ -12,7 +12,7 @@ use quorate_conf::QuotasConfig;
 use quorate_core::Threads;
 use quorate_model::access::UserName;
 use quorate_model::cluster::memory::SmallestMemory;
-use quorate_model::ids::{Epoch, Incarnation, NodeId, Origin, Sequence, Timestamp};
+use quorate_model::ids::{Epoch, Incarnation, NodeId, Origin, Sequence, TenantId, Timestamp};
 use quorate_model::protocol::wire;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::WillId;
@@ -279,7 +279,8 @@ impl<'a> Bench<'a> {
     fn search(&self) -> Result<()> {
         let sessions = self.state.sessions_snapshot();
         let mut phase = Phase::start("search all sessions");
-        let (_, total) = phase.step(|| sessions.search(&self.options.ids.id(7), "", 100));
+        let id = self.options.ids.id(7);
+        let (_, total) = phase.step(|| sessions.search(TenantId::DEFAULT, &id, "", 100));
         ensure!(total == 1, "the search found {total} sessions");
         phase.finish(self.options.sessions);
         Ok(())

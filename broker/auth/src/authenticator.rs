@@ -6,6 +6,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use quorate_conf::{HttpAuthConfig, JwtConfig, PostgresAuthConfig};
 use quorate_model::access::Policy;
+use quorate_model::ids::TenantId;
 
 use crate::backend::{Backend, BackendKind, Database, HttpBackend};
 use crate::chain::{Chain, Check, Plan};
@@ -150,6 +151,24 @@ impl Authenticator {
         }
     }
 
+    /// The only tenant that the listener's clients may enter, if it names one. Fails unless that
+    /// tenant is active.
+    pub fn bound_tenant(
+        &self,
+        listener: usize,
+        policy: &Policy,
+    ) -> Result<Option<TenantId>, Refusal> {
+        let chains = self.chains.read();
+        let chain = chains.get(&listener);
+        chain.map_or(Ok(None), |chain| chain.bound_tenant(policy))
+    }
+
+    /// The tenant of the listener's anonymous clients. Fails unless it is active.
+    pub fn listener_tenant(&self, listener: usize, policy: &Policy) -> Result<TenantId, Refusal> {
+        let bound = self.bound_tenant(listener, policy)?;
+        Ok(bound.unwrap_or(TenantId::DEFAULT))
+    }
+
     /// Whether the listener's clients may use [`scram`](crate::scram).
     pub fn offers_scram(&self, listener: usize, policy: &Policy) -> bool {
         let chains = self.chains.read();
@@ -163,10 +182,11 @@ impl Authenticator {
         chain.is_some_and(|chain| chain.allows_anonymous(policy))
     }
 
-    /// Whether any listener accepts anonymous clients.
-    pub fn allows_anonymous_anywhere(&self, policy: &Policy) -> bool {
+    /// Whether any listener accepts anonymous clients in `tenant`.
+    pub fn allows_anonymous_anywhere(&self, tenant: TenantId, policy: &Policy) -> bool {
         let chains = self.chains.read();
-        chains.values().any(|chain| chain.allows_anonymous(policy))
+        let mut chains = chains.values();
+        chains.any(|chain| chain.anonymous_tenant(policy) == Some(tenant))
     }
 
     pub fn stats(&self) -> &Arc<Stats> {

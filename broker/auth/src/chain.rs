@@ -2,19 +2,22 @@
 //! end of the chain denies.
 
 use quorate_conf::{AuthConfig, AuthMethod, Listener, Verify};
-use quorate_model::access::{Method, PasswordHash, Policy, Principal, UserName};
+use quorate_model::access::{Method, PasswordHash, Policy, Principal, TenantName, UserName};
+use quorate_model::ids::{ClusterId, TenantId};
 
 use crate::backend::BackendKind;
 use crate::error::Refusal;
 use crate::login::{Login, Verdict};
-use crate::password;
+use crate::password::{self, ScramKeys};
+use crate::tenancy::check_active;
 
 #[derive(PartialEq, Eq)]
 pub struct Chain {
     steps: Vec<AuthMethod>,
-    /// `None` allows anonymous clients until the cluster's first user is added.
+    /// `None` allows anonymous clients until the first user is added to the listener's tenant.
     allow_anonymous: Option<bool>,
     is_protected: bool,
+    tenant: Option<TenantName>,
 }
 
 /// What the chain comes to for one login. Only a backend can pass on after a slow step:
@@ -52,11 +55,18 @@ impl Chain {
             steps.push(AuthMethod::Password);
             steps.extend_from_slice(external);
         }
-        let explicit = listener.common.allow_anonymous.or(auth.allow_anonymous);
+        let tenant = listener.common.tenant.clone();
+        let is_default = tenant
+            .iter()
+            .all(|name| name.as_str() == TenantName::DEFAULT);
+        // An operator who opens the default tenant does not mean to open all others.
+        let inherited = auth.allow_anonymous.filter(|allows| is_default || !allows);
+        let explicit = listener.common.allow_anonymous.or(inherited);
         Self {
             steps,
             allow_anonymous: explicit.or(is_protected.then_some(false)),
             is_protected,
+            tenant,
         }
     }
 
@@ -65,9 +75,26 @@ impl Chain {
         self.is_protected
     }
 
+    pub(crate) fn bound_tenant(&self, policy: &Policy) -> Result<Option<TenantId>, Refusal> {
+        let Some(name) = &self.tenant else {
+            return Ok(None);
+        };
+        let tenants = policy.tenants();
+        let tenant = tenants.id_of(name.as_str()).ok_or(Refusal::UnknownTenant)?;
+        check_active(tenants, tenant).map(Some)
+    }
+
     pub fn allows_anonymous(&self, policy: &Policy) -> bool {
-        let has_had_users = policy.settings().has_had_users;
-        self.allow_anonymous.unwrap_or(!has_had_users)
+        self.anonymous_tenant(policy).is_some()
+    }
+
+    /// The tenant that anonymous clients enter. `None` if they are refused.
+    pub(crate) fn anonymous_tenant(&self, policy: &Policy) -> Option<TenantId> {
+        let bound = self.bound_tenant(policy).ok()?;
+        let tenant = bound.unwrap_or(TenantId::DEFAULT);
+        let has_had_users = policy.settings_of(tenant).has_had_users;
+        let is_allowed = self.allow_anonymous.unwrap_or(!has_had_users);
+        is_allowed.then_some(tenant)
     }
 
     /// SCRAM skips the chain, so it would bypass a backend that can deny before `password`.
@@ -76,7 +103,12 @@ impl Chain {
             .steps
             .iter()
             .take_while(|step| !matches!(step, AuthMethod::Http | AuthMethod::Postgres));
-        steps.any(|step| *step == AuthMethod::Password) && policy.settings().has_had_users
+        let may_have_users = match self.bound_tenant(policy) {
+            Ok(Some(tenant)) => policy.settings_of(tenant).has_had_users,
+            Ok(None) => policy.settings().has_had_users || policy.tenants().are_in_use(),
+            Err(_) => false,
+        };
+        steps.any(|step| *step == AuthMethod::Password) && may_have_users
     }
 
     /// Keeps a certificate from naming a client through a backend on a listener that does
@@ -100,9 +132,9 @@ impl Chain {
         let has_secret = has_token || !password.is_empty();
         // Clients that share a certificate can be told apart by their passwords, and a wrong
         // password is not accepted silently.
-        let defers_certificate = |rest: &[AuthMethod]| has_secret && can_check(rest, policy);
+        let defers_certificate = |rest: &[AuthMethod]| has_secret && can_check(rest, login, policy);
         let name = login.user_name.as_deref();
-        let name = name.and_then(|name| UserName::new(name).ok());
+        let name = name.and_then(|name| login.tenancy.stored_user(name, policy));
         let could_match = password::check(password).is_ok();
         let mut decoy = None;
         let decisive = self
@@ -112,7 +144,8 @@ impl Chain {
             .find_map(|(index, step)| match step {
                 AuthMethod::Certificate if defers_certificate(&self.steps[index + 1..]) => None,
                 AuthMethod::Certificate => {
-                    let name = login.certificate.as_ref()?.name.clone()?;
+                    let name = login.certificate.as_ref()?.name.as_ref()?;
+                    let name = name.moved_to(login.tenancy.tenant());
                     let method = Method::Certificate;
                     Some(Check::Done(Ok(Some(Box::new(Principal { name, method })))))
                 }
@@ -125,9 +158,9 @@ impl Chain {
                         }
                         (Some(_), false) => Some(Check::Done(Err(Refusal::WrongCredentials))),
                         (None, _) => {
-                            decoy = could_match
-                                .then(|| neighbours_hashes(name, policy))
-                                .flatten();
+                            if could_match {
+                                decoy = decoy_hashes(name, login, policy);
+                            }
                             None
                         }
                     }
@@ -154,27 +187,38 @@ impl Chain {
     fn admits_as_anonymous(&self, login: &Login, policy: &Policy) -> bool {
         let has_certificate =
             login.certificate.is_some() && self.steps.contains(&AuthMethod::Certificate);
+        let is_checkable = login.has_credentials() && can_check(&self.steps, login, policy);
         let must_be_checked =
-            has_certificate || (login.has_credentials() && can_check(&self.steps, policy));
-        self.allows_anonymous(policy) && !must_be_checked
+            has_certificate || is_checkable || login.tenancy.is_meant_for_another(login);
+        self.anonymous_tenant(policy) == Some(login.tenancy.tenant()) && !must_be_checked
     }
 }
 
-/// Whether any of `steps` could check a user name and password.
-fn can_check(steps: &[AuthMethod], policy: &Policy) -> bool {
+/// Whether any of `steps` could check the login's user name and password.
+fn can_check(steps: &[AuthMethod], login: &Login, policy: &Policy) -> bool {
+    let tenancy = &login.tenancy;
     steps.iter().any(|step| match step {
         AuthMethod::Certificate => false,
-        AuthMethod::Password => policy.settings().has_had_users,
+        AuthMethod::Password => {
+            policy.settings_of(tenancy.tenant()).has_had_users
+                || tenancy.is_meant_for_another(login)
+        }
         AuthMethod::Jwt | AuthMethod::Http | AuthMethod::Postgres => true,
     })
 }
 
-/// The hashes of the next user in name order. Unlike a fixed decoy, they cost what the cluster's
-/// hashes cost, whichever scheme they were imported with.
-fn neighbours_hashes(name: &UserName, policy: &Policy) -> Option<Vec<PasswordHash>> {
-    let next = policy.users_from(Some(name)).next();
-    let (neighbour, _) = next.or_else(|| policy.users_from(None).next())?;
-    Some(policy.passwords(neighbour).cloned().collect())
+/// The hashes of the tenant's next user in name order. Unlike a fixed decoy, they cost what the
+/// tenant's hashes cost, whichever scheme they were imported with.
+fn decoy_hashes(name: &UserName, login: &Login, policy: &Policy) -> Option<Vec<PasswordHash>> {
+    let first_from = |from: &str| policy.users_of(name.tenant(), from).next();
+    if let Some((neighbour, _)) = first_from(name.as_str()).or_else(|| first_from("")) {
+        return Some(policy.passwords(neighbour).cloned().collect());
+    }
+    if !login.tenancy.is_meant_for_another(login) {
+        return None;
+    }
+    // A quick refusal would tell which tenants exist and have users.
+    Some(vec![ScramKeys::decoy(ClusterId::new(0), name).encode()])
 }
 
 #[cfg(test)]
@@ -183,7 +227,8 @@ mod tests {
     use quorate_conf::ListenerTls;
 
     use super::*;
-    use crate::fixture::policy_with;
+    use crate::fixture::{ACME, BETA, policy_with, policy_with_tenants};
+    use crate::tenancy::Tenancy;
 
     fn hash() -> PasswordHash {
         PasswordHash::new("opaque")
@@ -198,6 +243,7 @@ mod tests {
             steps: steps.to_vec(),
             allow_anonymous: Some(allow_anonymous),
             is_protected: true,
+            tenant: None,
         }
     }
 
@@ -264,6 +310,84 @@ mod tests {
                 refused
             );
         }
+    }
+
+    fn chain_of_tenant(tenant: &str, allow_anonymous: Option<bool>) -> Chain {
+        let mut listener = Listener::default();
+        listener.common.tenant = Some(TenantName::new(tenant).unwrap());
+        let auth = AuthConfig {
+            allow_anonymous,
+            ..AuthConfig::default()
+        };
+        Chain::new(&listener, &auth, &[])
+    }
+
+    #[test]
+    fn listener_of_a_tenant_is_open_until_that_tenant_has_users() {
+        let users = [(ACME, "alice", hash()), (TenantId::DEFAULT, "bob", hash())];
+        let policy = policy_with_tenants(&users);
+        for (tenant, allow_anonymous, expected) in [
+            ("beta", None, Some(BETA)),
+            ("beta", Some(false), None),
+            ("acme", None, None),
+            ("acme", Some(true), None),
+            ("default", Some(true), Some(TenantId::DEFAULT)),
+            ("paused", Some(true), None),
+            ("gone", Some(true), None),
+        ] {
+            let chain = chain_of_tenant(tenant, allow_anonymous);
+            assert_eq!(chain.anonymous_tenant(&policy), expected, "{tenant}");
+        }
+        let bound = |tenant: &str| chain_of_tenant(tenant, None).bound_tenant(&policy);
+        assert_eq!(bound("paused"), Err(Refusal::TenantSuspended));
+        assert_eq!(bound("gone"), Err(Refusal::UnknownTenant));
+    }
+
+    #[test]
+    fn open_default_tenant_does_not_admit_the_logins_of_others() {
+        let policy = policy_with_tenants(&[(ACME, "alice", hash())]);
+        let open = Chain::new(&Listener::default(), &AuthConfig::default(), &[]);
+        let check = |user: &str, password: Option<&str>| {
+            let mut login = Login::sample(Some(user), password);
+            login.tenancy = Tenancy::new(None, &policy);
+            open.plan(&login, false, &policy).check
+        };
+        assert_eq!(check("alice", Some("pencil")), Check::Done(Ok(None)));
+        assert_eq!(check("00:1b:44", None), Check::Done(Ok(None)));
+        let alice = Check::Password(name("alice").moved_to(ACME), vec![hash()]);
+        assert_eq!(check("acme:alice", Some("pencil")), alice);
+        let neighbour = Check::Decoy(vec![hash()]);
+        assert_eq!(check("acme:zoe", Some("pencil")), neighbour);
+        for user in ["beta:alice", "gone:alice"] {
+            assert!(matches!(check(user, Some("pencil")), Check::Decoy(_)));
+        }
+        let refused = Check::Done(Err(Refusal::WrongCredentials));
+        assert_eq!(check("beta:alice", None), refused);
+
+        let login = Login::sample(Some("gone:alice"), Some("pencil"));
+        let without_tenants = open.plan(&login, false, &Policy::default());
+        assert_eq!(without_tenants.check, Check::Done(Ok(None)));
+    }
+
+    #[test]
+    fn certificate_of_a_tenant_admits_to_no_other() {
+        let policy = policy_with_tenants(&[(BETA, "bob", hash())]);
+        let check = |steps: &[AuthMethod], user: Option<&str>, password: Option<&str>| {
+            let mut login = certified("sensor", user, password);
+            login.tenancy = Tenancy::new(Some(ACME), &policy);
+            chain(steps, true).plan(&login, false, &policy).check
+        };
+        let sensor = Principal {
+            name: name("sensor").moved_to(ACME),
+            method: Method::Certificate,
+        };
+        let both = [Certificate, Password];
+        let admitted = Check::Done(Ok(Some(Box::new(sensor))));
+        assert_eq!(check(&both, None, None), admitted);
+        let conflicting = check(&both, Some("beta:bob"), Some("pencil"));
+        assert!(matches!(conflicting, Check::Decoy(_)));
+        let refused = Check::Done(Err(Refusal::MissingCredentials));
+        assert_eq!(check(&[Password], None, None), refused);
     }
 
     #[test]

@@ -32,6 +32,16 @@ pub enum Refusal {
     WrongProof,
     #[error("auth.client_id_pattern does not allow this client to use the client ID")]
     ClientIdNotAllowed,
+    #[error("the listener or the credentials name a tenant that does not exist")]
+    UnknownTenant,
+    #[error("the tenant is suspended")]
+    TenantSuspended,
+    #[error("the listener, the certificate and the credentials do not agree on the tenant")]
+    TenantMismatch,
+    #[error("no CA of the certificate belongs to a tenant, which require_tenant_ca demands")]
+    CertificateWithoutTenant,
+    #[error("the certificate has expired, or its CA has been removed, since the TLS handshake")]
+    StaleCertificate,
 }
 
 impl Refusal {

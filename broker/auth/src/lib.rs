@@ -18,6 +18,7 @@
 //! | `workers`, `queue` | The threads, and the queues in which logins wait for them. |
 //! | `scheduler` | The order in which waiting logins are served. |
 //! | `chain` | Which checks a login needs on its listener. |
+//! | `tenancy` | Which tenant a login belongs to. |
 //! | [`password`], [`scram`], `jwt`, `backend` | The checks. |
 //! | `acl`, `template`, `server` | Rules in JSON and in rows, placeholders and HTTP requests. |
 //! | `login`, `error` | The input and the results. |
@@ -41,10 +42,12 @@ mod scheduler;
 pub mod scram;
 mod server;
 mod template;
+mod tenancy;
 mod workers;
 
 pub use authenticator::{Authenticator, Progress, Sections};
 pub use chain::Chain;
 pub use error::{Refusal, SetupError};
 pub use login::{Certificate, Login, Verdict};
+pub use tenancy::Tenancy;
 pub use workers::{Stats, Ticket};

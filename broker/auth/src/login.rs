@@ -8,19 +8,22 @@ use quorate_model::ids::Timestamp;
 use quorate_model::session::client_id::ClientId;
 
 use crate::error::Refusal;
+use crate::tenancy::Tenancy;
 
-/// `Ok(None)` admits the client as anonymous.
+/// A principal's name is qualified with its tenant. `Ok(None)` admits the client as anonymous, in
+/// its listener's tenant.
 pub type Verdict = Result<Option<Box<Principal>>, Refusal>;
 
-/// What a client presents when it connects. Only the address and the certificate have been
-/// verified. Does not implement `Debug`, because the user name, like the password, may hold a
-/// token.
+/// What a client presents when it connects. Only the address, the certificate and the tenancy have
+/// been verified. All names are plain. Does not implement `Debug`, because the user name, like the
+/// password, may hold a token.
 pub struct Login {
     pub client_id: ClientId,
     pub address: SocketAddr,
     pub user_name: Option<String>,
     pub password: Option<Vec<u8>>,
     pub certificate: Option<Certificate>,
+    pub tenancy: Tenancy,
 }
 
 /// A client certificate that the listener or its proxy has verified.
@@ -51,7 +54,7 @@ impl Login {
         UserName::new(format!("{}{id}", UserName::CLIENT_ID_PREFIX)).ok()
     }
 
-    /// The name of the principal if a backend admits this login. A user name that the backend
+    /// The plain name of the principal if a backend admits this login. A user name that the backend
     /// never sees is unverified, and must not name the principal.
     pub(crate) fn name_for_backend(&self, sees_user_name: bool) -> Option<UserName> {
         let user_name = self.user_name.as_deref();
@@ -83,6 +86,7 @@ impl Login {
             user_name: user_name.map(str::to_owned),
             password: password.map(|password| password.as_bytes().to_vec()),
             certificate: None,
+            tenancy: Tenancy::default(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response, Uri};
-use quorate_outbound::{HttpClient, HttpError, Proxies, TlsOptions, TlsPart};
+use quorate_outbound::{HttpClient, HttpError, Proxies, Reach, TlsOptions, TlsPart};
 
 use crate::error::SetupError;
 
@@ -35,7 +35,7 @@ impl Server {
         proxies
             .check(url)
             .map_err(|error| SetupError::new(keys.url, error))?;
-        let client = HttpClient::new(url, tls, &proxies);
+        let client = HttpClient::new(url, tls, &proxies, Reach::Any);
         let client = client.map_err(|error| SetupError::new(keys.at_fault(&error), error))?;
         if client.is_proxied() {
             tracing::info!(key = keys.url, server = %client, "using a forward proxy");

@@ -15,9 +15,10 @@ pub(crate) enum Field {
     PeerName,
     CommonName,
     Subject,
+    Tenant,
 }
 
-const FIELDS: [(&str, Field); 8] = [
+const FIELDS: [(&str, Field); 9] = [
     ("username", Field::UserName),
     ("password", Field::Password),
     ("clientid", Field::ClientId),
@@ -26,6 +27,7 @@ const FIELDS: [(&str, Field); 8] = [
     ("peername", Field::PeerName),
     ("cert_common_name", Field::CommonName),
     ("cert_subject", Field::Subject),
+    ("tenant", Field::Tenant),
 ];
 
 /// Each literal, with the placeholder that follows it. Values are never expanded again.
@@ -101,6 +103,7 @@ impl Field {
             Self::ClientId => Some(login.client_id.as_str()),
             Self::CommonName => certificate.and_then(|names| names.common_name.as_deref()),
             Self::Subject => certificate.and_then(|names| names.subject.as_deref()),
+            Self::Tenant => login.tenancy.tenant_name(),
         };
         Cow::Borrowed(text.unwrap_or_default().as_bytes())
     }

@@ -395,7 +395,7 @@ impl Workers {
         let answer = backend.ask(&job.login).await;
         let outcome = match &answer {
             Ok(Answer::Allow(_)) => Outcome::Success,
-            Ok(Answer::Deny) | Err(Failure::SlowQuery(_)) => Outcome::Failure,
+            Ok(Answer::Deny | Answer::Refuse(_)) | Err(Failure::SlowQuery(_)) => Outcome::Failure,
             Ok(Answer::Pass) if job.is_denied_if_passed_on() => Outcome::Failure,
             Ok(Answer::Pass | Answer::Verify(..)) | Err(_) => Outcome::Undecided,
         };
@@ -403,7 +403,7 @@ impl Workers {
         match answer {
             Ok(Answer::Allow(principal)) => (job.reply)(Ok(Some(Box::new(principal)))),
             Ok(Answer::Verify(hash, verdict)) => {
-                if let Err(refusal) = &verdict {
+                if let Err(refusal @ Refusal::InvalidRow(_)) = &verdict {
                     self.report_backend_error(kind, &job.login, &refusal.to_string());
                 }
                 job.check = Check::Fetched(hash, verdict);
@@ -411,6 +411,7 @@ impl Workers {
                 self.start_check(job);
             }
             Ok(Answer::Deny) => (job.reply)(Err(job.login.denial())),
+            Ok(Answer::Refuse(refusal)) => (job.reply)(Err(refusal)),
             Ok(Answer::Pass) => {
                 if job.is_denied_if_passed_on()
                     && let Some(hash) = backend.decoy()

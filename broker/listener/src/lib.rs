@@ -15,6 +15,9 @@
 //! The crate does not bind or poll TCP sockets, authenticate clients or keep sessions; the broker
 //! does. It looks into MQTT packets only to count messages and to choose a QUIC stream.
 //!
+//! [`authority_key_hashes`] reads the CAs that an operator gives to a tenant; the node reaches it
+//! through `quorate_broker`. [`ReloadableTls::authorities_of`] finds the same hashes for a client.
+//!
 //! The parsers in [`proxy_protocol`] and [`websocket`] are public for fuzzers and test clients.
 
 mod addresses;
@@ -36,5 +39,7 @@ pub use listener::{Listener, ListenerError, login_reserve};
 pub use output::{Output, WriteStatus};
 pub use quic::{QuicHost, QuicListener, QuicRefusal};
 pub use socket::{MemoryStream, Peeked, Socket};
-pub use tls::{CertificateError, ClientNames, CrlError, Expiry, LoadedTls, ReloadableTls};
+pub use tls::{
+    CertificateError, ClientNames, CrlError, Expiry, LoadedTls, ReloadableTls, authority_key_hashes,
+};
 pub use token_bucket::TokenBucket;

@@ -57,8 +57,7 @@ impl RevocationHandler<'_> {
         };
         let shared = self.shared;
         let identity = entry.access.identity();
-        let is_unwelcome = identity.principal.is_none()
-            && !authorization::is_authenticated(shared, &shared.policy.get(), identity);
+        let is_unwelcome = !authorization::is_authenticated(shared, &shared.policy.get(), identity);
         let reason = if !shared.listeners.is_open(usize::from(identity.listener)) {
             ReasonCode::UseAnotherServer
         } else if is_unwelcome {

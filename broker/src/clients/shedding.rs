@@ -2,7 +2,9 @@
 //! and frees the messages that the session can read from the message log again.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
+use quorate_model::ids::TenantId;
 use quorate_mqtt::time::MonotonicTime;
 
 use crate::shared::Shared;
@@ -57,7 +59,9 @@ impl Shedder {
         }
         self.next_search_ms = now.millis() + visited / SESSIONS_PER_MS;
         let is_connected = |session: &SessionHandle| sessions[session.key].connection.is_some();
-        holders.sort_by_key(|(bytes, session)| (is_connected(session), Reverse(*bytes)));
+        let tenant_of = |session: &SessionHandle| sessions[session.key].access.identity().tenant;
+        let mut holders = largest_first(holders, tenant_of);
+        holders.sort_by_key(|(_, session)| is_connected(session));
         let reactors = shared.mailboxes.len() as u64;
         let reserved = usage.limit / RESERVED_FRACTION / reactors;
         let held: u64 = holders.iter().map(|(bytes, _)| *bytes).sum();
@@ -81,5 +85,40 @@ impl Shedder {
             );
         }
         holders.into_iter().map(|(_, session)| session).collect()
+    }
+}
+
+/// Sorts sessions by the bytes that they hold. A tenant other than the default one is one holder,
+/// so each of its sessions ranks by what the tenant still holds once its larger ones are shed.
+fn largest_first<T>(
+    mut holders: Vec<(u64, T)>,
+    tenant_of: impl Fn(&T) -> TenantId,
+) -> Vec<(u64, T)> {
+    holders.sort_by_key(|(bytes, _)| *bytes);
+    let mut totals = BTreeMap::<TenantId, u64>::new();
+    let mut ranked = Vec::with_capacity(holders.len());
+    for (bytes, session) in holders {
+        let tenant = tenant_of(&session);
+        let mut rank = bytes;
+        if !tenant.is_default() {
+            let total = totals.entry(tenant).or_default();
+            *total += bytes;
+            rank = *total;
+        }
+        ranked.push((rank, (bytes, session)));
+    }
+    ranked.sort_by_key(|(rank, _)| Reverse(*rank));
+    ranked.into_iter().map(|(_, holder)| holder).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tenant_with_many_small_sessions_is_shed_before_a_larger_session_of_another() {
+        let holders = vec![(25, 0), (10, 1), (12, 1), (11, 1), (22, 2), (5, 0)];
+        let order = largest_first(holders, |tenant| TenantId::new(*tenant));
+        assert_eq!(order, [(12, 1), (25, 0), (22, 2), (11, 1), (10, 1), (5, 0)]);
     }
 }

@@ -16,7 +16,7 @@ pub(crate) struct LivePolicy {
     current: Mutex<Arc<Policy>>,
     /// Starts at 1, and changes only while `current` is locked.
     version: AtomicU64,
-    /// Whether the cluster has ever had users or rules, and so rights that can be revoked.
+    /// Whether the cluster has ever had tenants, users or rules, and so rights that can be revoked.
     is_in_use: AtomicBool,
     /// Until this monotonic time, no other node is believed to be serving clients, so this node
     /// accepts publishes even though its lease has expired and its policy may be outdated.
@@ -35,8 +35,10 @@ impl LivePolicy {
 
     pub(crate) fn set(&self, policy: &Policy) {
         let settings = policy.settings();
-        let is_in_use =
-            settings.has_had_users || settings.denies_by_default || policy.revoked_user_count() > 0;
+        let is_in_use = settings.has_had_users
+            || settings.denies_by_default
+            || policy.revoked_user_count() > 0
+            || policy.tenants().are_in_use();
         self.is_in_use.store(is_in_use, Ordering::Release);
         let mut current = self.current.lock();
         // Dropped after the lock is released, because freeing a large policy is slow.

@@ -79,7 +79,7 @@ impl PendingRetained {
         control: &dyn ControlPlane,
         now: MonotonicTime,
     ) {
-        let Ok(topic) = TopicName::new(message.topic) else {
+        let Ok(topic) = TopicName::stored(message.topic) else {
             return;
         };
         let payload_hash = (!message.payload.is_empty()).then(|| content_hash(message.payload));
@@ -137,7 +137,7 @@ impl PendingRetained {
     ) {
         let any_pending = self.pending_count.load(Ordering::SeqCst) > 0;
         if any_pending
-            && TopicName::new(message.topic).is_ok_and(|topic| self.contains_topic(&topic))
+            && TopicName::stored(message.topic).is_ok_and(|topic| self.contains_topic(&topic))
         {
             self.record(message, control, now);
         }

@@ -4,10 +4,12 @@
 //! one version number, so a change applies from the next message on however many sessions there
 //! are. `revocation` visits the sessions that are idle.
 
+use quorate_model::ids::TenantId;
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
-use quorate_model::access::{Client, Decision, Permissions, Policy, Reason, UserName};
+use quorate_auth::Refusal;
+use quorate_model::access::{Client, Decision, Permissions, Policy, Principal, Reason, UserName};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::topic::reserved::reserved_prefix;
 use quorate_mqtt::reason::ReasonCode;
@@ -22,10 +24,55 @@ use crate::util::ids::{ConnectionKey, SessionKey};
 
 /// Whether a client that authenticated as `identity` may still be connected.
 pub(crate) fn is_authenticated(shared: &Shared, policy: &Policy, identity: &Identity) -> bool {
-    match &identity.principal {
-        Some(principal) => policy.accepts(principal),
-        None => (shared.authenticator).allows_anonymous(usize::from(identity.listener), policy),
+    let listener = usize::from(identity.listener);
+    let principal = identity.principal.as_deref();
+    if admitted_tenant(shared, policy, listener, principal) != Ok(identity.tenant) {
+        return false;
     }
+    match principal {
+        Some(principal) => policy.accepts(principal),
+        None => shared.authenticator.allows_anonymous(listener, policy),
+    }
+}
+
+/// The tenant of a client that has logged in: its principal's, or else its listener's.
+pub(crate) fn admitted_tenant(
+    shared: &Shared,
+    policy: &Policy,
+    listener: usize,
+    principal: Option<&Principal>,
+) -> Result<TenantId, Refusal> {
+    let of_listener = shared.authenticator.bound_tenant(listener, policy)?;
+    let of_principal = principal.map(|principal| principal.name.tenant());
+    let tenant = of_principal.or(of_listener).unwrap_or(TenantId::DEFAULT);
+    if of_listener.is_some_and(|bound| bound != tenant) {
+        return Err(Refusal::TenantMismatch);
+    }
+    if !policy.tenants().exists(tenant) {
+        return Err(Refusal::UnknownTenant);
+    }
+    if !policy.tenants().is_active(tenant) {
+        return Err(Refusal::TenantSuspended);
+    }
+    Ok(tenant)
+}
+
+/// Whether a ban matches a client that has yet to log in. With tenants, its ID proves nothing.
+pub(crate) fn is_banned_before_login(shared: &Shared, client: &ClientId, address: IpAddr) -> bool {
+    let mut is_banned = false;
+    shared.control.view(&mut |view| {
+        if view.ban_count() == 0 {
+            return;
+        }
+        let now = shared.control.cluster_time();
+        is_banned = if view.policy().tenants().is_empty() {
+            view.is_banned(client, None, address, now)
+        } else {
+            let mut bans = view.bans_on_address(TenantId::DEFAULT, address);
+            bans.any(|ban| !ban.has_expired(now))
+        };
+    });
+    is_banned
 }
 
 /// Whether an active ban matches the client ID, the user or the address. Locks the view.
@@ -165,7 +212,7 @@ pub(crate) fn trace(
     shared
         .tracer
         .record(kind, Subject::topic(id, topic), || match decision.reason {
-            Reason::Rule(rule) => format!("{action}: rule {rule}"),
+            Reason::Rule(rule) => format!("{action}: rule {}", rule.number()),
             Reason::Superuser => format!("{action}: superuser"),
             Reason::GrantRule => format!("{action}: rule from the client's token or login"),
             Reason::Default => format!("{action}: by default, as no rule matches"),

@@ -1,6 +1,8 @@
 //! What the admin API can ask of a running broker: reports on its sessions and traffic, traces,
 //! publishing, and moving clients to other nodes.
 
+use crate::state::tenant_traffic::TenantRates;
+use quorate_model::tenant;
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
@@ -11,7 +13,7 @@ use futures::future::join_all;
 use quorate_conf::ListenerId;
 use quorate_listener::{Expiry, ReloadableTls};
 use quorate_model::access::{Coverage, UserName, WillAuthor};
-use quorate_model::ids::{Epoch, NodeId, ObjectId, Timestamp};
+use quorate_model::ids::{Epoch, NodeId, ObjectId, TenantId, Timestamp};
 use quorate_model::retained::QoS;
 use quorate_model::session::Subscription;
 use quorate_model::session::client_id::ClientId;
@@ -131,6 +133,11 @@ impl BrokerAdmin {
         self.0.scanners.list(self.0.clock.now())
     }
 
+    /// Zero for the default tenant, which is not measured.
+    pub fn tenant_rates(&self, tenant: TenantId) -> TenantRates {
+        self.0.tenant_traffic.rates(tenant, self.0.clock.now())
+    }
+
     pub fn tracer(&self) -> &Tracer {
         &self.0.tracer
     }
@@ -156,9 +163,11 @@ impl BrokerAdmin {
         reports.collect()
     }
 
-    /// Starts or renews the measurement of the busiest topics.
-    pub fn poll_topic_rates(&self) -> Watched<Vec<(String, Rate)>> {
-        self.0.topic_watches.poll_ranking(self.0.clock.now())
+    /// Starts or renews the measurement of a tenant's busiest topics. Returns `None` if there are
+    /// too many.
+    pub fn poll_topic_rates(&self, tenant: TenantId) -> Option<Watched<Vec<(String, Rate)>>> {
+        let now = self.0.clock.now();
+        self.0.topic_watches.poll_ranking(tenant, now)
     }
 
     /// Starts or renews a topic tree. Returns `None` if there are too many.
@@ -246,11 +255,12 @@ impl BrokerAdmin {
     /// Returns up to `limit` recent refusals, newest first, each with its time of day.
     pub fn refusals(
         &self,
+        tenant: TenantId,
         client: Option<&ClientId>,
         limit: usize,
     ) -> Vec<(Timestamp, RefusedConnection)> {
         let client = client.map(ClientId::as_str);
-        let refusals = self.0.metrics.refusals.newest(client, limit);
+        let refusals = self.0.metrics.refusals.newest(tenant, client, limit);
         let now = self.0.clock.now();
         let wall_now = self.0.clock.wall_now();
         let with_time = |refused: RefusedConnection| {
@@ -267,8 +277,13 @@ impl BrokerAdmin {
     }
 
     /// Returns up to `limit` recent disconnects, newest first.
-    pub fn disconnects(&self, client: Option<&ClientId>, limit: usize) -> Vec<Disconnect> {
-        self.0.disconnects.newest(client, limit)
+    pub fn disconnects(
+        &self,
+        tenant: TenantId,
+        client: Option<&ClientId>,
+        limit: usize,
+    ) -> Vec<Disconnect> {
+        self.0.disconnects.newest(tenant, client, limit)
     }
 
     /// Reports what has gone wrong for the client on this node, and what holds it up now.
@@ -305,11 +320,12 @@ impl BrokerAdmin {
     /// Returns up to `limit` matching subscriptions per reactor, and their total number.
     pub async fn subscribers(
         &self,
+        tenant: TenantId,
         selector: SubscriptionSelector,
         limit: usize,
     ) -> (Vec<SubscriptionReport>, usize) {
         let found = self
-            .inspect(move |tables| tables.subscribers(&selector, limit))
+            .inspect(move |tables| tables.subscribers(tenant, &selector, limit))
             .await;
         let total = found.iter().map(|(_, total)| total).sum();
         (
@@ -318,9 +334,11 @@ impl BrokerAdmin {
         )
     }
 
-    /// Reports on the `limit` connected clients with the highest `measure` above 0, in any order.
+    /// Reports on the `limit` connected clients of `tenant` with the highest `measure` above 0, in
+    /// any order.
     pub async fn rank_clients(
         &self,
+        tenant: TenantId,
         measure: fn(&ClientLoad) -> f64,
         limit: usize,
     ) -> Vec<ClientReport> {
@@ -330,7 +348,7 @@ impl BrokerAdmin {
         for start in (0..slot_count).step_by(MAX_SCANNED_SESSIONS as usize) {
             let end = slot_count.min(start + MAX_SCANNED_SESSIONS);
             let found = self
-                .inspect(move |tables| tables.rank(start..end, measure, limit))
+                .inspect(move |tables| tables.rank(tenant, start..end, measure, limit))
                 .await;
             highest.extend(found.into_iter().flatten());
             keep_highest(&mut highest, limit);
@@ -388,7 +406,8 @@ impl BrokerAdmin {
     }
 
     /// Publishes a message, subject to the limits for clients but not to ACL rules. Completes when
-    /// a PUBACK would be sent, with whether the message had subscribers.
+    /// a PUBACK would be sent, with whether the message had subscribers. A `$delayed/` is part of
+    /// the topic's plain form.
     pub async fn publish(
         &self,
         topic: &TopicName,
@@ -402,14 +421,15 @@ impl BrokerAdmin {
 
     /// Publishes the messages in order, as a client whose ID and user name are `principal`. Completes
     /// when their PUBACKs would be sent, or fails with the index of the first that is refused.
+    /// The principal and the topics are stored names of one tenant.
     pub async fn publish_as(
         &self,
         principal: &str,
         messages: &[Publication<'_>],
     ) -> Result<(), (usize, ReasonCode)> {
         let invalid_principal = (0, ReasonCode::NotAuthorized);
-        let client = ClientId::new(principal).map_err(|_| invalid_principal)?;
-        let user = UserName::new(principal).map_err(|_| invalid_principal)?;
+        let client = ClientId::stored(principal).map_err(|_| invalid_principal)?;
+        let user = UserName::stored(principal).map_err(|_| invalid_principal)?;
         let source = Arc::new(SourceBatch {
             client,
             author: WillAuthor {
@@ -443,8 +463,10 @@ impl BrokerAdmin {
         message: &Publication<'_>,
         source: &Arc<SourceBatch>,
     ) -> Result<PublishResult, ReasonCode> {
-        let topic = TopicName::new(message.topic).map_err(|_| ReasonCode::TopicNameInvalid)?;
-        if reserved_prefix(message.topic).is_some() {
+        // The topic may derive from a payload, so its prefix is not trusted.
+        let topic = TopicName::in_tenant(source.client.tenant(), tenant::plain(message.topic));
+        let topic = topic.map_err(|_| ReasonCode::TopicNameInvalid)?;
+        if topic.as_str() != message.topic || reserved_prefix(message.topic).is_some() {
             return Err(ReasonCode::TopicNameInvalid);
         }
         let flags = (message.qos, message.retain);
@@ -467,17 +489,17 @@ impl BrokerAdmin {
         source: Option<Arc<SourceBatch>>,
     ) -> Result<PublishResult, ReasonCode> {
         let shared = &self.0;
-        let topic = topic.as_str();
+        let plain = topic.plain();
         let mut encoded = Vec::new();
         let limits = &shared.limits.get();
         write_properties(properties, &mut encoded);
-        if topic.split('/').next() == Some("$SYS") {
+        if plain.split('/').next() == Some("$SYS") {
             return Err(ReasonCode::NotAuthorized);
-        } else if limits.has_too_many_levels(topic) || limits.forbids_text(topic) {
+        } else if limits.has_too_many_levels(plain) || limits.forbids_text(plain) {
             return Err(ReasonCode::TopicNameInvalid);
         } else if limits.forbids_properties(properties) {
             return Err(ReasonCode::MalformedPacket);
-        } else if topic.len() + encoded.len() + payload.len() > limits.max_packet_bytes as usize {
+        } else if plain.len() + encoded.len() + payload.len() > limits.max_packet_bytes as usize {
             return Err(ReasonCode::PacketTooLarge);
         } else if qos > limits.max_qos {
             return Err(ReasonCode::QoSNotSupported);
@@ -500,7 +522,7 @@ impl BrokerAdmin {
             expires,
             publisher,
         };
-        let message = Arc::new(Message::new(meta, topic, &encoded, payload));
+        let message = Arc::new(Message::new(meta, topic.as_str(), &encoded, payload));
         let size = message.memory_size();
         let (reply, result) = oneshot::channel();
         // Each publisher always uses the same reactor, so that its messages stay in order.
@@ -557,6 +579,7 @@ impl Tables<'_> {
 
     fn rank(
         &self,
+        tenant: TenantId,
         slots: Range<u32>,
         measure: fn(&ClientLoad) -> f64,
         limit: usize,
@@ -565,8 +588,9 @@ impl Tables<'_> {
         let entries = slots.filter_map(|slot| self.sessions.get(SessionKey(slot)));
         for entry in entries.filter(|entry| entry.connection.is_some()) {
             let score = measure(&self.load(entry));
-            if score > 0.0 {
-                scored.push((score, entry.session.client_id()));
+            let client = entry.session.client_id();
+            if score > 0.0 && client.tenant() == tenant {
+                scored.push((score, client));
             }
         }
         keep_highest(&mut scored, limit);
@@ -632,16 +656,22 @@ impl Tables<'_> {
 
     fn subscribers(
         &self,
+        tenant: TenantId,
         selector: &SubscriptionSelector,
         limit: usize,
     ) -> (Vec<SubscriptionReport>, usize) {
+        // Any other selector is qualified, which spares visiting the session of each subscriber.
+        let spans_tenants = selector.is_for_object();
+        let is_in_tenant = |addr: SessionAddr| {
+            !spans_tenants || self.sessions[addr.session].session.client_id().tenant() == tenant
+        };
         let mut addresses = BTreeSet::new();
         let mut total = 0;
         self.shared
             .router
             .read()
             .for_each_selected(selector, |addr| {
-                if addr.reactor == self.reactor {
+                if addr.reactor == self.reactor && is_in_tenant(addr) {
                     total += 1;
                     if addresses.len() < limit {
                         addresses.insert(addr);

@@ -141,6 +141,9 @@ impl Configurator {
                 Some(new) if is_quic(new) && new.common.bind != old.common.bind => {
                     "has moved, which disconnects its clients"
                 }
+                Some(new) if new.common.tenant != old.common.tenant => {
+                    "changes its tenant, which disconnects the clients that it no longer admits"
+                }
                 Some(_) if was_public && !is_public => "disconnects and refuses anonymous clients",
                 Some(_) => continue,
             };

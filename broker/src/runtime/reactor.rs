@@ -14,6 +14,7 @@
 //! must stop between two items to do so. A session never leaves its reactor; reactors interact only
 //! through their mailboxes and the parts in [`Shared`].
 
+use quorate_model::ids::TenantId;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -551,6 +552,41 @@ impl Reactor {
         true
     }
 
+    /// Resumes the publishers that wait for a tenant's rate, the lightest first.
+    fn serve_rate_waiters(&mut self, tenant: TenantId) {
+        let Some((limit, count)) = self.sessions.rate_waiters.get(tenant) else {
+            return;
+        };
+        let policy = &self.shared.policy;
+        limit.follow(policy.version(), || policy.get_with_version());
+        let mut has_yielded = false;
+        // A connection that must wait again joins the queue meanwhile.
+        for _ in 0..count {
+            let Some(key) = self.sessions.rate_waiters.pop(tenant, self.turn.now()) else {
+                break;
+            };
+            if self.connections.unpause(key, PauseReason::TenantRate) {
+                self.drain_packet_queue(key);
+                self.resume_reads(key);
+                self.settle();
+            }
+            if self.turn.is_over_budget() {
+                has_yielded = true;
+                break;
+            }
+        }
+        let is_open = |key| self.connections.get(key).is_some();
+        if !self.sessions.rate_waiters.review(tenant, is_open) {
+            return;
+        }
+        let soon = self.turn.now().plus_millis(1);
+        if has_yielded {
+            self.turn.set_exact_timer(soon, Timer::TenantRate(tenant));
+        } else {
+            self.turn.set_timer(soon, Timer::TenantRate(tenant));
+        }
+    }
+
     /// Handles a packet, and applies backpressure if it added to a full proposal queue.
     #[inline]
     fn handle_packet(&mut self, key: ConnectionKey, frame: Frame<'_>) {
@@ -602,6 +638,13 @@ impl Reactor {
                 // With a topic alias, a packet of a few bytes can name a topic of 64 KB.
                 self.turn
                     .add_work(inbound.topic().len() / TOPIC_BYTES_PER_WORK);
+                if let Some(tenant) = &self.sessions[session].traffic.tenant {
+                    let now = self.turn.now();
+                    let aliased = inbound.aliased_topic.as_ref();
+                    let bytes = frame.body.len() + aliased.map_or(0, |topic| topic.len());
+                    tenant.limit.charge(bytes, now);
+                    tenant.published.record(inbound.publish.payload, now);
+                }
                 self.publish_handler().on_publish(session, &inbound);
                 if let Some(topic) = &inbound.aliased_topic {
                     self.connections
@@ -1027,6 +1070,7 @@ impl Reactor {
                 self.connections.wake(key);
                 self.resume_reads(key);
             }
+            Timer::TenantRate(tenant) => self.serve_rate_waiters(tenant),
             Timer::DeferredClose(key) => self.on_close_timeout(key),
             Timer::WillWait(key) => self.claim_handler().on_will_wait_timeout(key),
             Timer::QueuedChanges(key) => {

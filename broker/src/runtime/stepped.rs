@@ -63,10 +63,15 @@ impl SteppedBroker {
         })
     }
 
-    /// Serves `stream` as a client connection of the first listener. The client holds the other
+    /// Serves `stream` as a client connection of the listener with this index. The client holds the other
     /// end. With `common_name`, it has a verified certificate, which is the one kind of login that
     /// needs no other thread.
-    pub fn accept(&self, stream: UnixStream, common_name: Option<String>) -> io::Result<()> {
+    pub fn accept(
+        &self,
+        listener: u16,
+        stream: UnixStream,
+        common_name: Option<String>,
+    ) -> io::Result<()> {
         stream.set_nonblocking(true)?;
         let client_names = common_name.map(|common_name| {
             let mut names = Box::<ClientNames>::default();
@@ -81,7 +86,7 @@ impl SteppedBroker {
             client_names,
             _drop_guard: drop_guard,
         };
-        post_socket(&self.shared, socket);
+        post_socket(&self.shared, listener, socket);
         Ok(())
     }
 
@@ -139,7 +144,7 @@ impl SteppedHandle {
             listener.remove_connection();
             return Err(io::Error::other("the broker is at max_descriptors"));
         }
-        post_socket(&self.0, Socket::Memory(stream));
+        post_socket(&self.0, 0, Socket::Memory(stream));
         Ok(())
     }
 
@@ -186,12 +191,12 @@ pub(super) fn open_without_sockets(shared: &Shared) -> Result<(), StartError> {
     Ok(())
 }
 
-fn post_socket(shared: &Shared, socket: Socket) {
-    let config = shared.listeners[0].config();
+fn post_socket(shared: &Shared, listener: u16, socket: Socket) {
+    let config = shared.listeners[usize::from(listener)].config();
     let timeout = config.common.first_packet_timeout.get();
     let now = shared.clock.now();
     shared.mailboxes[0].push(ReactorEvent::NewSocket(AcceptedSocket {
-        listener_index: 0,
+        listener_index: listener.into(),
         socket,
         peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
         connect_deadline: now.plus_millis(timeout.as_millis() as u64),

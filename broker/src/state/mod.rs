@@ -12,6 +12,7 @@
 //! - `listeners`: the listeners, with their settings and TCP sockets.
 //! - `routing`: the subscriptions of this node, indexed for matching topics.
 //! - `quotas`: what each principal uses on this node.
+//! - `tenant_traffic`: each tenant's rates of messages, and the limits on them.
 //! - `group_overlap`: how much of each principal's groups one topic can match.
 
 pub(crate) mod connection;
@@ -21,4 +22,5 @@ pub(crate) mod mailbox;
 pub(crate) mod quotas;
 pub(crate) mod routing;
 pub(crate) mod session;
+pub(crate) mod tenant_traffic;
 pub(crate) mod turn;

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use parking_lot::Mutex;
 use quorate_listener::network;
-use quorate_model::ids::{Epoch, Timestamp};
+use quorate_model::ids::{Epoch, TenantId, Timestamp};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::event::DisconnectCause;
 
@@ -20,22 +20,33 @@ pub struct Disconnect {
     pub cause: DisconnectCause,
 }
 
-/// The origin of a disconnect is its client's address and principal.
+/// In the default tenant, the origin of a disconnect is its client's address and principal.
 #[derive(Debug, Default)]
 pub(crate) struct RecentDisconnects(Mutex<Recent<(IpAddr, u64), Disconnect>>);
 
 impl RecentDisconnects {
     pub(crate) fn record(&self, holder: u64, disconnect: Disconnect) {
+        let tenant = disconnect.client.tenant();
+        if !tenant.is_default() {
+            self.0.lock().record_in(tenant, disconnect);
+            return;
+        }
         let origin = (network(disconnect.address), holder);
         let client = content_hash(disconnect.client.as_str().as_bytes());
         self.0.lock().record(origin, Some(client), disconnect);
     }
 
-    pub(crate) fn newest(&self, client: Option<&ClientId>, limit: usize) -> Vec<Disconnect> {
+    pub(crate) fn newest(
+        &self,
+        tenant: TenantId,
+        client: Option<&ClientId>,
+        limit: usize,
+    ) -> Vec<Disconnect> {
         let recent = self.0.lock();
         let is_selected = |entry: &&Disconnect| client.is_none_or(|client| *client == entry.client);
         recent
             .newest_first()
+            .filter(|entry| entry.client.tenant() == tenant)
             .filter(is_selected)
             .take(limit)
             .cloned()

@@ -10,6 +10,7 @@
 //! - `incidents`: what has gone wrong for each client.
 //! - `reader_lag`: how far the readers of streams are behind.
 //! - `scanners`: the principals whose scans of streams are being paced.
+//! - `slots`: how tenants share the limited number of traces and watches.
 //! - `statistics`: the latest values of `$SYS/broker/`.
 
 pub(crate) mod descriptors;
@@ -21,6 +22,7 @@ pub(crate) mod reader_lag;
 mod recent;
 pub(crate) mod refusals;
 pub(crate) mod scanners;
+mod slots;
 pub(crate) mod statistics;
 pub(crate) mod trace;
 pub(crate) mod traffic;

@@ -1,6 +1,7 @@
 //! A list of recent events, in which a flood displaces its own.
 
 use quorate_model::fair_map::FairMap;
+use quorate_model::ids::TenantId;
 
 pub(super) const CAPACITY: usize = 10_000;
 /// A source with no more events than this loses them only to age.
@@ -13,6 +14,7 @@ const SHARE: usize = CAPACITY / 10;
 enum Source<O> {
     Origin(O),
     Client(u64),
+    Tenant(TenantId),
 }
 
 #[derive(Debug)]
@@ -38,6 +40,15 @@ impl<O: Ord + Clone, T> Recent<O, T> {
             Some(client) if earlier.is_some() => Source::Client(client),
             _ => Source::Origin(origin),
         };
+        self.insert(source, client, event);
+    }
+
+    /// Charges the event to its tenant as a whole, which can have any number of origins.
+    pub(super) fn record_in(&mut self, tenant: TenantId, event: T) {
+        self.insert(Source::Tenant(tenant), None, event);
+    }
+
+    fn insert(&mut self, source: Source<O>, client: Option<u64>, event: T) {
         self.count += 1;
         self.events.insert((client, self.count), source, event);
     }
@@ -58,6 +69,7 @@ mod tests {
         for number in 0..CAPACITY as u64 {
             recent.record("site", Some(1), "reconnecting");
             recent.record("elsewhere", Some(2 + number), "changing its ID");
+            recent.record_in(TenantId::new(1), "in a tenant");
         }
         assert_eq!(recent.newest_first().count(), CAPACITY);
         assert_eq!(recent.newest_first().last(), Some(&"bystander"));

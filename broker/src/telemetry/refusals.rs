@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use parking_lot::Mutex;
 use quorate_listener::network;
+use quorate_model::ids::TenantId;
 use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::time::MonotonicTime;
@@ -133,6 +134,7 @@ impl<'a> Refusal<'a> {
 #[derive(Clone, Debug)]
 pub struct RefusedConnection {
     pub cause: RefusalCause,
+    /// Qualified with the tenant that the login has claimed.
     pub client: Option<String>,
     pub address: IpAddr,
     pub detail: String,
@@ -266,10 +268,18 @@ impl Refusals {
         counts.in_window + counts.in_previous_window
     }
 
-    pub(crate) fn newest(&self, client: Option<&str>, limit: usize) -> Vec<RefusedConnection> {
+    /// The refusals without a client ID belong to the default tenant.
+    pub(crate) fn newest(
+        &self,
+        tenant: TenantId,
+        client: Option<&str>,
+        limit: usize,
+    ) -> Vec<RefusedConnection> {
         let client = client.map(shorten);
-        let is_selected =
-            |refused: &&RefusedConnection| client.is_none() || refused.client.as_deref() == client;
+        let is_selected = |refused: &&RefusedConnection| {
+            let presented = refused.client.as_deref();
+            tenant.owns(presented.unwrap_or_default()) && (client.is_none() || presented == client)
+        };
         let records = self.records.lock();
         let selected = records.newest.newest_first().filter(is_selected);
         selected.take(limit).cloned().collect()
@@ -311,9 +321,14 @@ mod tests {
             refusals.record([10, 0, 0, 1].into(), refusal, at(WINDOW_MS - 1));
         }
 
-        let newest = refusals.newest(Some(&client), usize::MAX);
+        let newest = refusals.newest(TenantId::DEFAULT, Some(&client), usize::MAX);
         assert_eq!(newest.len(), CAPACITY - 1);
-        assert_eq!(refusals.newest(Some("bystander"), usize::MAX).len(), 1);
+        assert_eq!(
+            refusals
+                .newest(TenantId::DEFAULT, Some("bystander"), usize::MAX)
+                .len(),
+            1
+        );
         assert_eq!(newest[0].client.as_ref().unwrap().len(), MAX_TEXT_BYTES);
         let count = CAPACITY as u64 + 1;
         assert_eq!(refusals.recent_count(cause, at(2 * WINDOW_MS - 1)), count);
@@ -323,5 +338,21 @@ mod tests {
             let logins = refusals.refused_logins(&ClientId::new(client).unwrap());
             assert_eq!((logins.len(), logins[0].1.count), (1, count));
         }
+    }
+
+    #[test]
+    fn refusal_is_listed_only_in_the_tenant_of_its_client_id() {
+        let refusals = Refusals::default();
+        let qualified = TenantId::new(1).qualify("meter");
+        for client in [None, Some("meter"), Some(&*qualified)] {
+            let refusal = Refusal {
+                cause: RefusalCause::Banned,
+                client,
+                detail: &"detail",
+            };
+            refusals.record([10, 0, 0, 1].into(), refusal, MonotonicTime::from_millis(0));
+        }
+        let count = |tenant| refusals.newest(TenantId::new(tenant), None, 9).len();
+        assert_eq!([0, 1, 2].map(count), [2, 1, 0]);
     }
 }

@@ -9,12 +9,14 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use quorate_model::ids::Timestamp;
+use quorate_model::ids::{TenantId, Timestamp};
 use quorate_model::session::client_id::ClientId;
+use quorate_model::tenant;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::time::MonotonicTime;
 
+use super::slots::has_free_slot;
 use crate::util::Clock;
 
 const MAX_TRACES: usize = 16;
@@ -28,7 +30,9 @@ const MAX_MESSAGE_PAYLOAD_BYTES: usize = 16 * 1024;
 /// Selects events. An event must satisfy every condition that is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraceFilter {
+    pub tenant: TenantId,
     pub client: Option<ClientId>,
+    /// Plain, because the topics and filters of packets are.
     pub topic: Option<TopicFilter>,
     /// Selects only `TraceKind::Message`, which is excluded otherwise.
     pub messages_only: bool,
@@ -56,6 +60,7 @@ pub struct TraceEvent {
     pub time: Timestamp,
     pub kind: TraceKind,
     pub client: Option<ClientId>,
+    /// Plain, as are the names in `detail`.
     pub topic: Option<String>,
     pub detail: String,
     /// The beginning of the payload, and its full size.
@@ -77,7 +82,7 @@ pub struct TraceEvents {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Subject<'a> {
     pub(crate) client: Option<&'a ClientId>,
-    /// A topic name or filter.
+    /// A topic name or filter. It may be plain only if there is a client.
     pub(crate) topic: Option<&'a str>,
     pub(crate) payload: Option<&'a [u8]>,
 }
@@ -103,6 +108,14 @@ impl<'a> Subject<'a> {
             client,
             topic: Some(message.topic),
             payload: Some(message.payload),
+        }
+    }
+
+    /// The client decides, because a packet is traced before a forged prefix in it is refused.
+    fn tenant(self) -> TenantId {
+        match self.client {
+            Some(client) => client.tenant(),
+            None => TenantId::of(self.topic.unwrap_or_default()),
         }
     }
 }
@@ -161,10 +174,15 @@ impl Tracer {
 
     #[cold]
     fn record_active(&self, kind: TraceKind, subject: Subject<'_>, detail: &dyn Fn() -> String) {
+        let tenant = subject.tenant();
+        let subject = Subject {
+            topic: subject.topic.map(tenant::plain),
+            ..subject
+        };
         let traces = self.traces.read();
         for trace in traces
             .iter()
-            .filter(|trace| trace.filter.selects(kind, subject))
+            .filter(|trace| trace.filter.tenant == tenant && trace.filter.selects(kind, subject))
         {
             let mut buffer = trace.buffer.lock();
             buffer.last_sequence += 1;
@@ -183,7 +201,7 @@ impl Tracer {
                 kind,
                 client: subject.client.cloned(),
                 topic: subject.topic.map(str::to_owned),
-                detail: detail(),
+                detail: tenant::without_prefixes(&detail()).into_owned(),
                 payload: subject.payload.map(prefix),
             };
             buffer.bytes += event.size();
@@ -200,7 +218,8 @@ impl Tracer {
             .iter()
             .position(|trace| trace.id == id && trace.filter == filter);
         if found.is_none() {
-            if traces.len() >= MAX_TRACES {
+            let holders = traces.iter().map(|trace| trace.filter.tenant);
+            if !has_free_slot(filter.tenant, holders, MAX_TRACES) {
                 return None;
             }
             // The cursor is untrusted, so it is clamped to keep increments from overflowing.
@@ -236,8 +255,8 @@ impl Tracer {
         })
     }
 
-    pub fn stop(&self, id: u64) {
-        self.retain(|trace| trace.id != id);
+    pub fn stop(&self, tenant: TenantId, id: u64) {
+        self.retain(|trace| trace.id != id || trace.filter.tenant != tenant);
     }
 
     /// Ends the traces that are no longer polled. Call it periodically.
@@ -296,9 +315,17 @@ mod tests {
     fn filter(topic: &str) -> TraceFilter {
         let topic = TopicFilter::new(topic).ok();
         TraceFilter {
+            tenant: TenantId::DEFAULT,
             client: None,
             topic,
             messages_only: false,
+        }
+    }
+
+    fn filter_in(tenant: u32) -> TraceFilter {
+        TraceFilter {
+            tenant: TenantId::new(tenant),
+            ..filter("#")
         }
     }
 
@@ -341,5 +368,47 @@ mod tests {
         record(&tracer, "a");
         tracer.expire(tracer.clock.now().plus_millis(IDLE_TIMEOUT_MS));
         assert!(!tracer.is_active());
+    }
+
+    #[test]
+    fn trace_sees_only_its_tenant_and_with_plain_names() {
+        let tracer = Tracer::default();
+        for tenant in 0..3 {
+            tracer.poll(1, filter_in(tenant), 0);
+        }
+        let tenant = TenantId::new(1);
+        let client = ClientId::in_tenant(tenant, "meter").unwrap();
+        let forged = TenantId::new(2).qualify_topic("forged");
+        for topic in ["packet", &*forged] {
+            let subject = Subject::topic(&client, topic);
+            tracer.record(TraceKind::Received, subject, || format!("of {client}"));
+        }
+        record(&tracer, &tenant.qualify_topic("message"));
+        record(&tracer, &tenant.qualify_topic("$SYS/hidden"));
+
+        let events = |tenant| {
+            let events = tracer.poll(1, filter_in(tenant), 0).unwrap().events;
+            let describe = |event: TraceEvent| format!("{} {}", event.topic.unwrap(), event.detail);
+            events.into_iter().map(describe).collect::<Vec<_>>()
+        };
+        assert_eq!(
+            events(1),
+            ["packet of meter", "forged of meter", "message "]
+        );
+        assert!(events(0).is_empty() && events(2).is_empty());
+    }
+
+    #[test]
+    fn tenant_can_neither_stop_other_traces_nor_take_all_slots() {
+        let tracer = Tracer::default();
+        let start_all = |tenant| {
+            let started = (0..20).filter_map(|id| tracer.poll(id, filter_in(tenant), 0));
+            started.count()
+        };
+        assert_eq!([1, 2, 0].map(start_all), [8, 4, MAX_TRACES]);
+        tracer.stop(TenantId::new(1), 0);
+        let is_new = |tenant| tracer.poll(0, filter_in(tenant), 0).unwrap().is_new;
+        assert!(!is_new(0) && !is_new(2));
+        assert!(tracer.poll(0, filter_in(3), 0).is_some());
     }
 }

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use quorate_model::ids::TenantId;
+use quorate_model::quota::holder_name;
 use quorate_model::stable_hash::stable_hash;
 use quorate_mqtt::time::MonotonicTime;
 
@@ -65,11 +67,12 @@ struct Principal<T> {
 }
 
 impl Requester {
-    /// An anonymous client is a principal of its own. Turns follow the order of the keys, so `seed`
-    /// must be unknown to clients.
+    /// An anonymous client is a principal of its own, and a tenant is one. Turns follow the order
+    /// of the keys, so `seed` must be unknown to clients.
     pub(crate) fn new(seed: u64, user: Option<&str>, client_id: &str) -> Self {
         let client = stable_hash(seed, client_id.as_bytes());
-        let principal = user.map_or(!client, |user| stable_hash(!seed, user.as_bytes()));
+        let holder = holder_name(TenantId::of(client_id), user);
+        let principal = holder.map_or(!client, |holder| stable_hash(!seed, holder.as_bytes()));
         Self { principal, client }
     }
 }

@@ -4,6 +4,7 @@
 //! To show that a message is not delivered, a test sends an allowed one after it on the same path,
 //! and expects that one first.
 
+use quorate_model::ids::TenantId;
 use std::num::NonZeroU16;
 use std::ops::Deref;
 use std::sync::LazyLock;
@@ -74,8 +75,13 @@ impl Cluster {
         let done = Box::new(|result: Result<_, _>| assert!(result.is_ok()));
         self.control_plane.propose(vec![command], done);
         let mut id = None;
-        (self.control_plane)
-            .view(&mut |view| id = view.policy().rules().last().map(|rule| rule.id));
+        (self.control_plane).view(&mut |view| {
+            id = view
+                .policy()
+                .rules_of(TenantId::DEFAULT)
+                .last()
+                .map(|rule| rule.id)
+        });
         id.unwrap()
     }
 

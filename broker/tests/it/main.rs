@@ -45,5 +45,6 @@ mod retained_order;
 mod smoke;
 mod support;
 mod tail_batches;
+mod tenants;
 mod transports;
 mod will_order;

@@ -5,6 +5,7 @@ use std::num::NonZeroU16;
 use quorate_broker::{TraceEvent, TraceFilter, TraceKind};
 use quorate_model::access::command::{AccessCommand, Edit};
 use quorate_model::access::{Action, Permission, Rule, RuleTopic};
+use quorate_model::ids::TenantId;
 use quorate_model::retained::QoS::{self, AtLeastOnce, AtMostOnce};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::report::SubscriptionSelector;
@@ -47,6 +48,7 @@ fn add_rule(broker: &TestBroker, permission: Permission, filter: &str) {
 /// Starts a trace, or returns all its events so far.
 fn trace(broker: &TestBroker, client: Option<&str>, topic: Option<&str>) -> Vec<TraceEvent> {
     let filter = TraceFilter {
+        tenant: TenantId::DEFAULT,
         client: client.map(|client| ClientId::new(client).unwrap()),
         topic: topic.map(|topic| TopicFilter::new(topic).unwrap()),
         messages_only: false,
@@ -140,7 +142,10 @@ fn epochs_order_the_events_and_each_disconnect_has_its_reason() {
         assert_eq!(pair, expected, "{events:?}");
     }
     let device = ClientId::new("device").unwrap();
-    let recent = broker.broker().admin().disconnects(Some(&device), 10);
+    let recent = broker
+        .broker()
+        .admin()
+        .disconnects(TenantId::DEFAULT, Some(&device), 10);
     let oldest_first = recent.iter().rev().map(|entry| entry.cause.name());
     assert_eq!(oldest_first.collect::<Vec<_>>(), reasons);
 }
@@ -303,7 +308,7 @@ fn subscriptions_are_listed_and_counted_until_they_end() {
     assert_eq!(admin.subscription_count(), 4);
 
     let list = |selector| {
-        let query = admin.subscribers(selector, 10);
+        let query = admin.subscribers(TenantId::DEFAULT, selector, 10);
         let (reports, total) = block_on_timeout(TEST_TIMEOUT, query).unwrap();
         assert_eq!(reports.len(), total);
         let lines = reports.iter().map(|report| {

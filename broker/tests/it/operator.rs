@@ -152,7 +152,7 @@ fn banned_client_id_user_or_address_is_refused() {
             let expected = match subject {
                 BanSubject::Client(_) => [true, true, false],
                 BanSubject::User(_) => [false, true, true],
-                BanSubject::Address(_) => [false, false, false],
+                BanSubject::Address(_) | BanSubject::AddressIn(_) => [false, false, false],
             };
             let (broker, _users) = broker_with_users(true);
             let try_all = || [&alice, &bob, &mallory].map(|connect| is_accepted(&broker, connect));

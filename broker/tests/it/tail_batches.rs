@@ -86,7 +86,7 @@ impl Fixture {
         self.broker
             .lock()
             .unwrap()
-            .accept(broker_end, None)
+            .accept(0, broker_end, None)
             .unwrap();
         let broker = Arc::clone(&self.broker);
         let stream = Box::new(SteppingStream { socket, broker });

@@ -9,10 +9,11 @@ use crate::sections::schema::{self, PathKind, SECTIONS, VARIABLE_PREFIX, childre
 use crate::value::listener_id::{ListenerName, ListenerNameError};
 
 /// Variables that belong to the CLI and are not configuration keys.
-pub(super) const CLI_VARIABLES: [&str; 4] = [
+pub(super) const CLI_VARIABLES: [&str; 5] = [
     "QUORATE_ADMIN",
     "QUORATE_ADMIN_CA",
     "QUORATE_API_KEY",
+    "QUORATE_TENANT",
     "QUORATE_TOKEN",
 ];
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use quorate_model::access::TenantName;
 use quorate_model::admin::Role;
 use toml::Value;
 
@@ -83,10 +84,16 @@ section! {
         #[key(string(non_empty), default = "groups")]
         pub role_claim: String,
 
-        /// The role, "admin" or "viewer", for each value of role_claim. A person with several gets
+        /// The role, "admin" or "viewer", for each value of role_claim. "TENANT:ROLE" confines it to
+        /// a tenant, and "*:ROLE" to the one that tenant_claim names. A person with several gets
         /// the highest, and one with none is refused. Empty by default.
         #[key(Syntax::new(ValueType::Table, grants), example = { "mqtt-admins" = "admin" })]
         pub roles: BTreeMap<String, OidcGrant>,
+
+        /// The claim of the ID token that names the person's tenant, for the roles "*:admin" and
+        /// "*:viewer". People must not be able to edit it.
+        #[key(string(non_empty), default = "tenant")]
+        pub tenant_claim: String,
 
         /// PEM file with the CA certificates that verify the provider. By default, the system's
         /// root certificates are used.
@@ -104,21 +111,47 @@ keywords! {
 }
 
 /// What one value of `admin.oidc.role_claim` entitles a person to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OidcGrant {
     pub role: Role,
+    pub scope: OidcScope,
+}
+
+/// Where a role applies.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OidcScope {
+    Cluster,
+    Tenant(TenantName),
+    /// In the tenant that `admin.oidc.tenant_claim` names.
+    ClaimedTenant,
+}
+
+fn scope(tenant: &str) -> Result<OidcScope, Problem> {
+    match tenant {
+        "*" => Ok(OidcScope::ClaimedTenant),
+        TenantName::DEFAULT => Err(Problem::new(
+            "a role cannot be confined to the default tenant",
+        )),
+        _ => TenantName::new(tenant)
+            .map(OidcScope::Tenant)
+            .map_err(|error| Problem::new(error.to_string())),
+    }
 }
 
 fn grants(value: &Value) -> Result<(BTreeMap<String, OidcGrant>, Value), ConfigError> {
     let (entries, canonical) = strings(value)?;
     let mut grants = BTreeMap::new();
     for (claim_value, text) in entries {
-        let role = match text.as_str() {
+        let (scope, role) = match text.split_once(TenantName::SEPARATOR) {
+            Some((tenant, role)) => (scope(tenant)?, role),
+            None => (OidcScope::Cluster, text.as_str()),
+        };
+        let role = match role {
             "admin" => Role::Admin,
             "viewer" => Role::Viewer,
             other => return Err(unknown_value(other, &["admin", "viewer"]).into()),
         };
-        grants.insert(claim_value, OidcGrant { role });
+        grants.insert(claim_value, OidcGrant { role, scope });
     }
     Ok((grants, canonical))
 }

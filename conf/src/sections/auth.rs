@@ -25,7 +25,8 @@ section! {
         /// Whether clients may connect without credentials: true, false or "auto". With "auto",
         /// they may until the cluster's first user is added, and not at all if auth.file, auth.jwt,
         /// auth.http or auth.postgres is configured, or on a listener that verifies client
-        /// certificates or names its authenticators.
+        /// certificates or names its authenticators. A tenant's listener follows that tenant's
+        /// users, and takes true as "auto".
         #[key(boolean_or_auto(), default = "auto", live = true)]
         pub allow_anonymous: Option<bool>,
 
@@ -135,12 +136,18 @@ section! {
         #[key(string(non_empty), default = "sub")]
         pub username_claim: String,
 
+        /// The claim that holds the name of the client's tenant, or "default". A token without it,
+        /// or with an unknown tenant, is refused. If this is unset, every valid token is accepted
+        /// in the tenant of the listener or of the client's certificate, or else in the default one.
+        #[key(string(non_empty).optional(), example = "tenant")]
+        pub tenant_claim: Option<String>,
+
         /// The field of the CONNECT packet that carries the token: "password" or "username".
         #[key(one_of(TokenField::ALL, TokenField::as_str), default = "password")]
         pub from: TokenField,
 
         /// Further claims and the values that they must be or contain. A value may use the
-        /// placeholders `${clientid}` and `${username}`. Empty by default.
+        /// placeholders `${clientid}`, `${username}` and `${tenant}`. Empty by default.
         #[key(Syntax::new(ValueType::Table, strings), example = { "device" = "${clientid}" })]
         pub claims: BTreeMap<String, String>,
     }
@@ -149,7 +156,9 @@ section! {
 section! {
     /// Authentication by an HTTP backend, compatible with EMQX. Setting url enables it. The URL,
     /// headers and body may use the placeholders `${username}`, `${password}`, `${clientid}`,
-    /// `${peerhost}`, `${peerport}`, `${peername}`, `${cert_common_name}` and `${cert_subject}`.
+    /// `${peerhost}`, `${peerport}`, `${peername}`, `${cert_common_name}`, `${cert_subject}` and
+    /// `${tenant}`. The last is the tenant of the listener or of the client's certificate, or else
+    /// "default". An allowed client enters that tenant, unless the response has a field tenant.
     #[derive(PartialEq, Eq)]
     pub struct HttpAuthConfig {
         /// URL that is requested for each login. Fixed values in its query are treated as secrets.
@@ -226,8 +235,9 @@ section! {
         #[key(secret().optional(), example = "file:///etc/quorate/db.password", sealed = true)]
         pub password: Option<Secret>,
 
-        /// Query for a client's password_hash, and optionally its salt and is_superuser. Only the
-        /// first row counts. Without a row, the next authenticator decides.
+        /// Query for a client's password_hash, and optionally its salt, is_superuser and tenant.
+        /// Only the first row counts. Without a row, the next authenticator decides. Without a
+        /// column tenant, the client enters `${tenant}`.
         #[key(
             string(non_empty).optional(),
             example = "SELECT password_hash, salt FROM mqtt_user WHERE username = ${username}"

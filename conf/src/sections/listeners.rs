@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::path::{Path, PathBuf};
 
+use quorate_model::access::TenantName;
+
 use super::auth::AuthMethod;
 use super::declare::{Declared, Key, section};
 use super::mqtt::MAX_INFLIGHT;
@@ -13,7 +15,7 @@ use crate::value::human_duration::HumanDuration;
 use crate::value::listener_id::{ListenerId, ListenerKind};
 use crate::value::syntax::{
     boolean, boolean_or_auto, duration, integer, keywords, list, one_of, path, size,
-    socket_address, string,
+    socket_address, string, to_problem,
 };
 
 /// A node's listeners. Both lists are sorted by kind, then by name.
@@ -107,6 +109,13 @@ section! {
         /// "auto" to follow auth.allow_anonymous.
         #[key(boolean_or_auto(), default = "auto")]
         pub allow_anonymous: Option<bool>,
+
+        /// The tenant of all clients of this listener. They are refused unless it exists and is
+        /// active. Tokens, certificates and backend responses that name no tenant get this one, so
+        /// list only authenticators whose clients may enter it. By default, a client's credentials
+        /// decide its tenant.
+        #[key(string(tenant_name).optional(), example = "acme")]
+        pub tenant: Option<TenantName>,
     }
 }
 
@@ -147,6 +156,12 @@ section! {
         /// type.
         #[key(one_of(CertificateName::ALL, CertificateName::as_str), default = "cn")]
         pub certificate_name: CertificateName,
+
+        /// Whether a client certificate is refused unless one of its CAs belongs to a tenant. Set
+        /// this if client_ca has the CAs of tenants. Otherwise, the certificates of a deleted tenant
+        /// are accepted in the listener's tenant, or in the default one.
+        #[key(boolean(), default = false)]
+        pub require_tenant_ca: bool,
 
         /// Lowest TLS version that the listener accepts: "1.2" or "1.3". Not available on quic
         /// listeners, which always use TLS 1.3.
@@ -245,7 +260,8 @@ pub(super) fn declaration(kind: ListenerKind) -> (&'static str, Vec<Key>) {
         ),
         ListenerKind::Quic => (
             " MQTT over QUIC (TLS 1.3), on one or several streams. Also accepts client_ca, crl,\n \
-             verify, certificate_name, allow_v1_certificates and alpn, like a tls listener.",
+             verify, certificate_name, require_tenant_ca, allow_v1_certificates and alpn, like a\n \
+             tls listener.",
             r#""0.0.0.0:14567""#,
         ),
     };
@@ -264,6 +280,10 @@ pub(super) fn declaration(kind: ListenerKind) -> (&'static str, Vec<Key>) {
         keys.retain(|key| !tcp_only.contains(&key.name));
     }
     (doc, keys)
+}
+
+fn tenant_name(text: &str) -> Result<TenantName, Problem> {
+    TenantName::new(text).map_err(to_problem)
 }
 
 fn alpn_name(text: &str) -> Result<String, Problem> {

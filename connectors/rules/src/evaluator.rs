@@ -5,7 +5,9 @@ use std::cell::{Cell, OnceCell};
 
 use crate::budget::{Budget, NODE_BYTES};
 use crate::error::{EvalError, EvalResult, quote};
-use crate::expression::{Case, Expr, Foreach, ID, Item, PAYLOAD, Predicate, Statement};
+use crate::expression::{
+    Case, Expr, Foreach, ID, Item, PAYLOAD, Predicate, Statement, TENANT_FIELD,
+};
 use crate::functions::{Call, Context, Environment, Function};
 use crate::operators::{Arithmetic, Comparison, same};
 use crate::path::{self, Segment};
@@ -276,6 +278,13 @@ impl<'i, 'a> Evaluator<'i, 'a> {
             let id = element_id(element.index);
             self.budget.charge(id.len())?;
             return Ok(Cow::Owned(Value::from(id)));
+        }
+        if let Some(tenant) = self.context.tenant
+            && name == TENANT_FIELD
+            && path.is_empty()
+        {
+            self.budget.charge(tenant.len())?;
+            return Ok(Cow::Owned(Value::from(tenant.to_owned())));
         }
         let value = self.input.get(name);
         let is_raw_payload = name == PAYLOAD && value.as_bytes().is_some();

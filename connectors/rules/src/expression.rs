@@ -9,6 +9,8 @@ use crate::value::Value;
 pub(crate) const PAYLOAD: &str = "payload";
 /// The field that differs between the outputs of a message.
 pub(crate) const ID: &str = "id";
+/// The field whose value comes from the context of an evaluation.
+pub const TENANT_FIELD: &str = "tenant";
 
 /// Operator chains are lists, so the parser's nesting limit also bounds the depth of the tree.
 #[derive(Debug)]

@@ -31,7 +31,7 @@ pub use datetime::format_rfc3339;
 pub use error::{EvalError, SyntaxError};
 pub use escape::Escape;
 pub use evaluator::{MAX_ELEMENTS, Output};
-pub use expression::SchemaUse;
+pub use expression::{SchemaUse, TENANT_FIELD};
 pub use functions::{Context, Environment};
 pub use parser::Schema;
 pub use protobuf::{Descriptors, MAX_DESCRIPTOR_SET_BYTES, SchemaError, Schemas};

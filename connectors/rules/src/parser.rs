@@ -4,7 +4,7 @@ use std::mem;
 
 use crate::error::{ParseResult, SyntaxError, quote, unknown_field};
 use crate::expression::{
-    Case, Decoders, Expr, Foreach, ID, Item, PAYLOAD, Predicate, SchemaUse, Statement,
+    Case, Decoders, Expr, Foreach, ID, Item, PAYLOAD, Predicate, SchemaUse, Statement, TENANT_FIELD,
 };
 use crate::functions::{Function, Role};
 use crate::lexer::{Kind, Token, tokenize};
@@ -580,6 +580,7 @@ impl<'s> Parser<'s> {
             .iter()
             .rposition(|item| defines(item, name.text, &path));
         let Some(index) = alias else {
+            self.needs_version_4 |= name.text == TENANT_FIELD;
             self.fields.push(name);
             return Ok(Expr::Field(name.text.to_owned(), path));
         };

@@ -48,6 +48,10 @@ impl Rule {
         &self.columns
     }
 
+    pub fn has_column(&self, name: &str) -> bool {
+        self.columns.iter().any(|column| column.name == name)
+    }
+
     /// Whether the rule selects `*`. With `FOREACH`, that does not include the payload.
     pub fn selects_all(&self) -> bool {
         self.statement.selects_all

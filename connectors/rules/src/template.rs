@@ -94,6 +94,12 @@ impl Template {
         self.placeholders.is_empty().then_some(self.suffix.as_str())
     }
 
+    /// Whether a placeholder's path starts with `field`.
+    pub fn uses(&self, field: &str) -> bool {
+        let mut paths = self.placeholders.iter().map(|each| each.path.first());
+        paths.any(|first| first.and_then(Segment::key) == Some(field))
+    }
+
     /// The text with a digit for each placeholder, to validate its literal parts.
     pub fn outline(&self) -> String {
         let mut outline = String::new();

@@ -1,10 +1,12 @@
 //! Selects the *edition* of a sink's settings that applies to a message: the rule and the shaping
-//! options under which it was accepted, with the current server, credentials and tuning.
+//! options under which it was accepted, with the current server, credentials and tuning. Every
+//! topic here is a stored one.
 
 use std::ops::{Index, IndexMut};
 
 use quorate_model::ids::Offset;
 use quorate_model::message_log::FetchedMessage;
+use quorate_model::tenant;
 use quorate_model::topic::filter::{TopicFilter, pattern_matches};
 
 use super::{InvalidSetting, Settings};
@@ -80,7 +82,8 @@ impl Settings {
     /// the Sparkplug births that it captures only for their aliases.
     pub(crate) fn selects(&self, topic: &str) -> bool {
         if self.decodes_sparkplug() && self.matches(topic) {
-            let matches = |filter: &TopicFilter| pattern_matches(filter.as_str(), topic);
+            let plain = tenant::plain(topic);
+            let matches = |filter: &TopicFilter| pattern_matches(filter.as_str(), plain);
             return self.rule_filters.iter().any(matches);
         }
         !self.reads_stream || self.matches(topic)
@@ -88,7 +91,7 @@ impl Settings {
 
     fn matches(&self, topic: &str) -> bool {
         let matches = |filter: &TopicFilter| pattern_matches(filter.as_str(), topic);
-        self.topics.is_empty() || self.topics.iter().any(matches)
+        self.stored_topics.is_empty() || self.stored_topics.iter().any(matches)
     }
 
     /// Fails with the reason for a dead letter if this edition's rule is for other topics.

@@ -14,9 +14,10 @@ use quorate_client::Endpoint;
 use quorate_conf::HumanDuration;
 use quorate_model::access::UserName;
 use quorate_model::object::{ConnectorSpec, Options, Partition, Phase, SchemaRegistry};
+use quorate_model::tenant::{self, TenantId};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_outbound::{Identity, Pem, TlsError, TlsOptions, TlsPart, Trust};
-use quorate_rules::{Escape, Rule, Schemas, Template};
+use quorate_rules::{Escape, Rule, Schemas, TENANT_FIELD, Template};
 use rustls::ClientConfig;
 use tokio_util::sync::CancellationToken;
 
@@ -26,6 +27,8 @@ pub(crate) use self::url::Url;
 use crate::local_broker::LocalBroker;
 use crate::message::{parse_rule, rule_filters, schema};
 use crate::sockets::Sockets;
+use crate::sparkplug::has_standard_columns;
+use crate::tenancy::Tenancy;
 
 pub(crate) const USERNAME: OptionSpec =
     OptionSpec::new("username", "User name, unless the URL has it");
@@ -177,7 +180,9 @@ impl OptionSpec {
 /// Where and why a connector runs.
 #[derive(Clone)]
 pub(crate) struct Context {
+    /// Its plain name.
     pub(crate) name: String,
+    pub(crate) tenancy: Tenancy,
     /// Tells the connector from all others, in any cluster. A restore does not change it.
     pub(crate) fingerprint: u64,
     pub(crate) share: Share,
@@ -232,9 +237,15 @@ impl Share {
 }
 
 impl Context {
-    pub(crate) fn for_connection_test(sockets: Sockets) -> Self {
+    /// It has no sockets, and so cannot connect.
+    pub(crate) fn offline() -> Self {
+        Self::for_connection_test(Tenancy::of_default(), Sockets::new(0))
+    }
+
+    pub(crate) fn for_connection_test(tenancy: Tenancy, sockets: Sockets) -> Self {
         Self {
             name: String::from("test"),
+            tenancy,
             fingerprint: rand::random(),
             share: Share::WHOLE,
             cluster_id: String::new(),
@@ -247,15 +258,39 @@ impl Context {
         }
     }
 
-    /// The user name and client ID with which a source publishes.
+    /// The stored user name and client ID with which a source publishes.
     pub(crate) fn source_principal(&self) -> String {
-        format!("{}{}", UserName::SOURCE_PREFIX, self.name)
+        self.principal(UserName::SOURCE_PREFIX)
+    }
+
+    /// The same for a sink that republishes.
+    pub(crate) fn sink_principal(&self) -> String {
+        self.principal(UserName::SINK_PREFIX)
+    }
+
+    fn principal(&self, prefix: &str) -> String {
+        let plain = format!("{prefix}{}", self.name);
+        self.tenancy.id.qualify(&plain).into_owned()
+    }
+
+    /// How bridges know the connector's tenant.
+    pub(crate) fn broker_id(&self) -> String {
+        self.tenancy.id.broker_id(&self.cluster_id)
+    }
+
+    /// The name for the node's log.
+    pub(crate) fn full_name(&self) -> String {
+        self.tenancy.full_name(&self.name)
     }
 }
 
 pub struct Settings {
     pub(crate) url: Url,
+    /// As the operator has written them.
     pub(crate) topics: Vec<TopicFilter>,
+    /// These match the topics of stored messages.
+    stored_topics: Vec<TopicFilter>,
+    pub(crate) spans_tenants: bool,
     pub(crate) rule: Option<Rule>,
     /// The filters after `FROM`. `topics` can have Sparkplug births besides.
     rule_filters: Vec<TopicFilter>,
@@ -282,9 +317,21 @@ impl Settings {
         }
         let rule = spec.sql.as_deref().map(parse_rule).transpose();
         let rule = rule.map_err(InvalidSetting::new)?;
+        let mut plain_topics = Vec::new();
+        let mut spans_tenants = false;
+        for topic in topics {
+            if tenant::is_qualified(topic.pattern()) && topic.tenant().is_default() {
+                // It repeats another filter for all other tenants.
+                spans_tenants = true;
+            } else {
+                plain_topics.push(TopicFilter::new(topic.plain()).map_err(InvalidSetting::new)?);
+            }
+        }
         Ok(Self {
             url: Url::parse(&spec.url).map_err(InvalidSetting::new)?,
-            topics: topics.to_vec(),
+            topics: plain_topics,
+            stored_topics: topics.to_vec(),
+            spans_tenants,
             rule_filters: rule.as_ref().map(rule_filters).unwrap_or_default(),
             rule,
             schemas: Schemas::default(),
@@ -295,8 +342,13 @@ impl Settings {
         })
     }
 
+    /// The name within its tenant.
     pub fn connector_name(&self) -> &str {
         &self.context.name
+    }
+
+    pub const fn tenant(&self) -> TenantId {
+        self.context.tenancy.id
     }
 
     /// Whether a sink should finish its requests and start no more.
@@ -376,7 +428,17 @@ impl Settings {
 
     /// The fields of the sink's messages, before its rule.
     pub(crate) fn input_fields(&self) -> &'static [&'static str] {
-        schema(self.topics.iter().map(TopicFilter::as_str)).fields
+        let fields = schema(self.topics.iter().map(TopicFilter::as_str)).fields;
+        match fields {
+            [TENANT_FIELD, others @ ..] if !self.spans_tenants => others,
+            _ => fields,
+        }
+    }
+
+    /// Whether each output gets the field `tenant`, although the rule does not select it. The
+    /// standard rule for Sparkplug is the same in every sink.
+    pub(crate) fn adds_tenant(&self) -> bool {
+        self.spans_tenants && self.rule.as_ref().is_some_and(has_standard_columns)
     }
 
     pub(crate) fn decodes_sparkplug(&self) -> bool {
@@ -417,6 +479,7 @@ impl Settings {
         escape: Escape,
     ) -> Result<Template, InvalidSetting> {
         let mut fields = self.input_fields().to_vec();
+        fields.push(TENANT_FIELD);
         let columns = self.rule.iter().flat_map(Rule::columns);
         fields.extend(columns.map(|column| column.name.as_str()));
         Template::parse(text, &fields, self.escape(escape)).map_err(|error| option.invalid(error))

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::contract::Attempt;
 
-/// Its reads are linearizable. A call names at most [`ClientPage::MAX_CLIENTS`] clients.
+/// Its reads are linearizable. A call names at most [`ClientPage::MAX_CLIENTS`] clients, by their
+/// stored IDs.
 pub trait ClientDirectory: Send + Sync {
     /// The connected clients from the ID `from` on.
     fn list(&self, from: String) -> Attempt<'_, ClientPage>;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use quorate_model::object::Options;
+use quorate_model::tenant::without_prefixes;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -186,7 +187,7 @@ pub(super) async fn within<T>(
 /// Makes a server's text fit for display: one line of bounded length, without the secrets that the
 /// server may have quoted from the request.
 pub(super) fn sanitize(text: &str, secrets: &Options, max_bytes: usize) -> String {
-    let mut text = text.to_owned();
+    let mut text = without_prefixes(text).into_owned();
     for (_, secret) in secrets.iter() {
         let parts = secret.split(|c: char| c.is_whitespace() || ":=&".contains(c));
         for part in std::iter::once(secret).chain(parts) {

@@ -18,8 +18,9 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use quorate_model::ids::{NodeId, ObjectId, Timestamp};
 use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse, ObjectStats};
-use quorate_model::object::{Object, ObjectSpec, Options};
+use quorate_model::object::{Object, Options};
 use quorate_model::session::event::{CONNECTED_PATTERN, DISCONNECTED_PATTERN};
+use quorate_model::tenant::{TenantId, is_qualified, plain};
 use tokio::time::{Instant, sleep};
 
 use super::directory::{ClientDirectory, ClientPage, ConnectedClient};
@@ -53,7 +54,7 @@ pub(super) async fn run(
     secrets: &Options,
     position: &str,
 ) -> Infallible {
-    let Some(directory) = host.clients().filter(|_| tracks_presence(&sink.spec)) else {
+    let Some(directory) = host.clients().filter(|_| tracks_presence(settings)) else {
         return pending().await;
     };
     let share = settings.context.share;
@@ -67,7 +68,8 @@ pub(super) async fn run(
     };
     let mut roll_call = RollCall {
         sink: sink.id,
-        name: sink.name.as_str(),
+        name: &settings.context.full_name(),
+        tenant: (!settings.spans_tenants).then_some(settings.tenant()),
         max_bytes: sink.spec.max_bytes / u64::from(share.count),
         host,
         directory,
@@ -83,17 +85,19 @@ pub(super) async fn run(
     roll_call.repeat_as_needed(table.as_deref(), until).await
 }
 
-fn tracks_presence(spec: &ObjectSpec) -> bool {
+fn tracks_presence(settings: &Settings) -> bool {
     let captures = |pattern| {
-        let mut topics = spec.captured_topics().iter();
+        let mut topics = settings.topics.iter();
         topics.any(|topic| topic.as_str().starts_with("$SYS/") && topic.overlaps(pattern))
     };
-    captures(CONNECTED_PATTERN) && captures(DISCONNECTED_PATTERN)
+    !settings.reads_stream && captures(CONNECTED_PATTERN) && captures(DISCONNECTED_PATTERN)
 }
 
 struct RollCall<'a> {
     sink: ObjectId,
     name: &'a str,
+    /// `None` if the sink spans all tenants. Its table is then never a presence table.
+    tenant: Option<TenantId>,
     max_bytes: u64,
     host: &'a dyn Host,
     directory: &'a dyn ClientDirectory,
@@ -162,16 +166,19 @@ impl RollCall<'_> {
             epochs = 0..=self.revision().await;
         }
         let mut repeated = 0;
-        let mut next = Some(String::new());
+        let mut next = next_page(self.tenant, "");
         while let Some(from) = next {
             let mut page = self.retry(|| self.directory.list(from.clone())).await;
-            page.clients.retain(|client| epochs.contains(&client.epoch));
+            page.clients.retain(|client| {
+                let is_captured = self.tenant.is_none_or(|tenant| tenant.owns(&client.id));
+                is_captured && epochs.contains(&client.epoch)
+            });
             if let Some(table) = table.filter(|_| !page.clients.is_empty()) {
                 self.keep_missing(table, &mut page.clients).await;
             }
             repeated += page.clients.len();
             self.repeat_events(&page.clients).await;
-            next = page.next;
+            next = page.next.and_then(|from| next_page(self.tenant, &from));
             sleep(STEP_INTERVAL).await;
         }
         if repeated + corrected > 0 {
@@ -192,7 +199,7 @@ impl RollCall<'_> {
                 return corrected;
             };
             after.clone_from(&last.client);
-            let ids: Vec<String> = rows.iter().map(|row| row.client.clone()).collect();
+            let ids: Vec<String> = rows.iter().map(|row| self.stored_id(row)).collect();
             let actual = self.retry(|| self.directory.look_up(ids.clone())).await;
             let mut wrong = Vec::new();
             for (row, epoch) in rows.iter().zip(actual.epochs) {
@@ -208,14 +215,22 @@ impl RollCall<'_> {
         }
     }
 
+    /// Empty, as no client's is, if the row's ID could pass for that of another tenant.
+    fn stored_id(&self, row: &PresenceRow) -> String {
+        match self.tenant {
+            Some(tenant) if !is_qualified(&row.client) => tenant.qualify(&row.client).into_owned(),
+            _ => String::new(),
+        }
+    }
+
     async fn keep_missing(&self, table: &dyn PresenceTable, clients: &mut Vec<ConnectedClient>) {
-        let ids: Vec<&str> = clients.iter().map(|client| client.id.as_str()).collect();
+        let ids: Vec<&str> = clients.iter().map(|client| plain(&client.id)).collect();
         let mut known = BTreeMap::new();
         for row in self.retry(|| table.find(&ids)).await {
             let epoch = epoch_of(&row);
             known.insert(row.client, epoch);
         }
-        clients.retain(|client| known.get(&client.id) < Some(&client.epoch));
+        clients.retain(|client| known.get(plain(&client.id)) < Some(&client.epoch));
     }
 
     async fn repeat_events(&mut self, mut clients: &[ConnectedClient]) {
@@ -355,6 +370,16 @@ impl Backlog {
     }
 }
 
+/// The first stored client ID from `from` on that can be one of `tenant`.
+fn next_page(tenant: Option<TenantId>, from: &str) -> Option<String> {
+    let Some(tenant) = tenant else {
+        return Some(from.to_owned());
+    };
+    let mut ranges = tenant.ranges().into_iter();
+    let range = ranges.find(|range| range.extends_to(from))?;
+    Some(from.max(range.start.as_str()).to_owned())
+}
+
 /// At least one client, and otherwise no more than an eighth of the sink.
 fn chunk_len(clients: &[ConnectedClient], max_clients: usize, sink_bytes: u64) -> usize {
     let mut bytes = 0;
@@ -426,6 +451,18 @@ mod tests {
         assert!(backlog(0).has_delivered(Timestamp::new(4)));
         assert!(backlog(99).has_room(100_000));
         assert!(backlog(99).has_delivered(Timestamp::new(5)));
+    }
+
+    #[test]
+    fn pages_skip_the_clients_of_other_tenants() {
+        let client = |tenant| TenantId::new(tenant).qualify("c").into_owned();
+        let second = Some(TenantId::new(2));
+        let start = TenantId::new(2).qualify("").into_owned();
+        assert_eq!(next_page(second, &client(1)), Some(start));
+        assert_eq!(next_page(second, &client(2)), Some(client(2)));
+        assert_eq!(next_page(second, &client(3)), None);
+        let after_all = next_page(Some(TenantId::DEFAULT), &client(1)).unwrap();
+        assert!(client(3) < after_all && after_all < client(0));
     }
 
     #[test]

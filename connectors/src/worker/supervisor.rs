@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use quorate_model::ids::{Incarnation, NodeId, ObjectId};
+use quorate_model::access::Tenants;
+use quorate_model::ids::{Incarnation, NodeId, ObjectId, TenantId};
 use quorate_model::object::{
     ConnectorPlacement, Object, ObjectKind, ObjectSpec, Options, SchemaRegistry,
 };
@@ -28,6 +29,7 @@ use crate::definition;
 use crate::local_broker::LocalBroker;
 use crate::settings::{Context, MAX_BACKOFF, Share, escaping};
 use crate::sockets::Sockets;
+use crate::tenancy::Tenancy;
 
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// Lets the connector's previous node stop its worker first, which avoids duplicates.
@@ -61,6 +63,7 @@ struct Assignment {
     /// Has the ID of the partition.
     object: Object,
     share: Share,
+    tenancy: Tenancy,
     cluster_id: String,
     cluster_version: u16,
     /// A new incarnation may follow a recovery, which can have rolled the connector back.
@@ -74,6 +77,7 @@ impl PartialEq for Assignment {
         let Self {
             object,
             share,
+            tenancy,
             cluster_id,
             cluster_version,
             incarnation,
@@ -84,6 +88,7 @@ impl PartialEq for Assignment {
             && object.spec.is_equivalent_to(&other.object.spec);
         is_same_object
             && *share == other.share
+            && *tenancy == other.tenancy
             && *cluster_id == other.cluster_id
             && *cluster_version == other.cluster_version
             && *incarnation == other.incarnation
@@ -173,14 +178,18 @@ impl Workers {
         let _ = timeout(RECONCILE_TIMEOUT, reconciled).await;
     }
 
-    /// Connects with a sealed spec, and sends no message.
+    /// Connects with a sealed spec of `tenant`, and sends no message.
     pub async fn test_connection(
         &self,
+        tenant: TenantId,
         spec: &ObjectSpec,
         secrets: &Options,
     ) -> Result<(), String> {
+        let mut tenancy = Tenancy::of(tenant, &Tenants::default());
+        let host = &self.shared.host;
+        host.view(&mut |view| tenancy = Tenancy::of(tenant, view.policy().tenants()));
         let attempt = async {
-            let context = Context::for_connection_test(self.shared.sockets.clone());
+            let context = Context::for_connection_test(tenancy, self.shared.sockets.clone());
             let settings = definition::load(spec, secrets, context)?;
             let opener = &*self.shared.opener;
             if spec.kind() == ObjectKind::Sink {
@@ -232,6 +241,7 @@ impl Workers {
             {
                 let assignment = Assignment {
                     share: Share::of(partition),
+                    tenancy: Tenancy::of(object.name.tenant(), &placement.tenants),
                     object: object.clone(),
                     cluster_id: placement.cluster_id.clone(),
                     cluster_version: placement.cluster_version,
@@ -281,6 +291,7 @@ impl Worker {
 /// A copy of what the assignment depends on, so that the view is locked only briefly.
 struct Placement {
     connectors: ConnectorPlacement,
+    tenants: Tenants,
     local_node: NodeId,
     incarnation: Incarnation,
     cluster_id: String,
@@ -294,6 +305,7 @@ impl Placement {
         let member = view.member(view.local_node()?)?;
         Some(Self {
             connectors: view.connector_placement(),
+            tenants: view.policy().tenants().clone(),
             local_node: member.id,
             incarnation: member.incarnation,
             cluster_id: view.cluster()?.id.to_string(),
@@ -321,10 +333,9 @@ impl Task {
         } else if age_ms > NEW_CONNECTOR_AGE_MS {
             self.stop.run_until_cancelled(sleep(TAKEOVER_DELAY)).await;
         }
-        let is_paused = object
-            .spec
-            .connector()
-            .is_some_and(|connector| connector.is_paused);
+        let connector = object.spec.connector();
+        let is_paused = connector.is_some_and(|connector| connector.is_paused)
+            || !self.assignment.tenancy.is_active;
         self.status.lock().state = if is_paused {
             State::Paused
         } else {
@@ -346,7 +357,8 @@ impl Task {
 
     async fn work_until_stopped(&self) {
         let object = &self.assignment.object;
-        let label = format!("{} {}", object.spec.kind(), object.name);
+        let name = self.assignment.tenancy.full_name(object.name.plain());
+        let label = format!("{} {name}", object.spec.kind());
         if let Some(warning) = object.spec.connector().and_then(escaping::warning) {
             tracing::warn!("{label}: {warning}");
         }
@@ -373,7 +385,8 @@ impl Task {
         let state = host.load_state(*id, secrets_version).await?;
         let broker: Arc<dyn LocalBroker> = Arc::<dyn Host>::clone(&self.shared.host);
         let context = Context {
-            name: name.to_string(),
+            name: name.plain().to_owned(),
+            tenancy: self.assignment.tenancy.clone(),
             fingerprint: stable_hash(created.get(), format!("{}/{name}", id.object()).as_bytes()),
             share: self.assignment.share,
             cluster_id: self.assignment.cluster_id.clone(),

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, TenantId};
 
 use quorate_model::protocol::control::{
-    ClientSelector, ControlRefusal, ControlRequest, ControlResponse, NodeReport,
+    ClientSelector, ControlRefusal, ControlRequest, ControlResponse, NodeReport, SessionOrder,
 };
 use quorate_model::state::ClusterState;
 use quorate_transport::KnownPeer;
@@ -22,7 +22,7 @@ use crate::message_log::server::LogServer;
 use crate::metrics::Role;
 use crate::peers::client::{Peers, not_allowed, unavailable};
 use crate::peers::cluster_time::ClusterTime;
-use crate::sessions::list::{self, MAX_CLIENTS_PER_RESPONSE, SessionOrder};
+use crate::sessions::list::{self, MAX_CLIENTS_PER_RESPONSE};
 use crate::watermark::service::WatermarkService;
 
 /// Timeout for relaying a leave request to the leader. Shorter than the requester's own timeout.
@@ -69,6 +69,7 @@ impl ControlService {
             | ControlRequest::RenewCertificate { .. }
             | ControlRequest::Clients { .. }
             | ControlRequest::Sessions { .. }
+            | ControlRequest::TenantSessions(_)
             | ControlRequest::SessionsByBacklog { .. } => true,
         }
     }
@@ -136,10 +137,15 @@ impl ControlService {
                 limit,
             } => {
                 let order = SessionOrder::ByName { search, from };
-                self.list_sessions(order, limit).await
+                self.list_sessions(TenantId::DEFAULT, order, limit).await
             }
             ControlRequest::SessionsByBacklog { limit } => {
-                self.list_sessions(SessionOrder::ByBacklog, limit).await
+                let order = SessionOrder::ByBacklog;
+                self.list_sessions(TenantId::DEFAULT, order, limit).await
+            }
+            ControlRequest::TenantSessions(query) => {
+                self.list_sessions(query.tenant, query.order, query.limit)
+                    .await
             }
             ControlRequest::LedShards => Ok(ControlResponse::LedShards(
                 self.log.shards.leader_reports().await,
@@ -150,10 +156,11 @@ impl ControlService {
 
     async fn list_sessions(
         &self,
+        tenant: TenantId,
         order: SessionOrder,
         limit: u32,
     ) -> Result<ControlResponse, ControlRefusal> {
-        let listing = list::list(&self.log, order, limit);
+        let listing = list::list(&self.log, tenant, order, limit);
         Ok(ControlResponse::Sessions(listing.await?))
     }
 
@@ -165,15 +172,17 @@ impl ControlService {
         from: String,
         limit: u32,
     ) -> Result<ControlResponse, ControlRefusal> {
-        let from = list::start_of_page(from);
         let limit = limit.min(MAX_CLIENTS_PER_RESPONSE) as usize;
         let owners = self
             .peers
             .core()
             .read_complete(ClusterState::owners_snapshot);
         let owners = owners.map_err(unavailable)?.value;
+        if limit == 1 {
+            return Ok(ControlResponse::Clients(owners.look_up(&from)));
+        }
         // A search visits every client, and there may be millions.
-        let task = tokio::task::spawn_blocking(move || owners.list(&selector, from, limit));
+        let task = tokio::task::spawn_blocking(move || owners.list(&selector, &from, limit));
         Ok(ControlResponse::Clients(task.await.map_err(unavailable)?))
     }
 

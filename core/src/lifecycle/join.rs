@@ -9,6 +9,7 @@
 //! afterwards the old data is discarded. Retries are safe because admission is idempotent for a
 //! given node ID.
 
+use quorate_model::ids::TenantId;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -422,8 +423,9 @@ fn parse_token(pending: &PendingJoin) -> Result<Option<JoinToken>, AdmissionErro
 fn describe_user_data(state: &ClusterState) -> Option<String> {
     let view = state.view();
     // The access file is applied again after the join.
-    let (users, rules) = view.policy().api_counts();
+    let (users, rules) = view.policy().api_counts(TenantId::DEFAULT);
     let counts = [
+        (view.policy().tenants().len(), "tenants"),
         (users, "users"),
         (rules, "ACL rules"),
         (view.route_count(), "subscriptions"),

@@ -143,8 +143,10 @@ impl<'a> Survey<'a> {
                 if !is_recorded && !holders.contains_key(&holder) {
                     continue;
                 }
+                let is_first =
+                    matches!(holder, Holder::Anonymous(_)) || counted.insert(holder.clone());
                 let (total, consumers) = holders.entry(holder).or_default();
-                if user.is_none_or(|user| counted.insert(user)) {
+                if is_first {
                     total.size += usage.size;
                 }
                 total.share += usage.share;
@@ -311,7 +313,7 @@ impl Sweep<'_> {
         if let Some(slot) = self.by_filter.get(filter) {
             return Some(*slot);
         }
-        let filter = TopicFilter::new(filter).ok()?;
+        let filter = TopicFilter::stored(filter).ok()?;
         let mut readers = self.survey.sessions.readers(&filter, self.shard).peekable();
         readers.peek()?;
         // Most filters of a large fleet have one subscriber.

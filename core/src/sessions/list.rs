@@ -6,10 +6,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures::future::join_all;
-use quorate_model::ids::{Revision, Timestamp};
+use quorate_model::ids::{Revision, TenantId, Timestamp};
 use quorate_model::message_log::{BacklogQuery, BacklogSize, SurveyQuery};
-use quorate_model::protocol::control::{ControlRefusal, SessionBacklog, SessionReports};
-use quorate_model::session::client_id::ClientId;
+use quorate_model::protocol::control::{
+    ControlRefusal, SessionBacklog, SessionOrder, SessionReports,
+};
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::session::report::SessionReport;
 use quorate_transport::LogError;
@@ -25,20 +26,9 @@ const MAX_FILTERS: usize = 1_000;
 const MEASURE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(crate) enum SessionOrder {
-    /// The sessions that contain `search`, in name order, starting at `from`.
-    ByName { search: String, from: String },
-    /// Largest backlog first.
-    ByBacklog,
-}
-
-/// An empty string is not a valid client ID, and stands for the first page.
-pub(crate) fn start_of_page(from: String) -> ClientId {
-    ClientId::new(from).unwrap_or_else(|_| ClientId::min_value())
-}
-
 pub(crate) async fn list(
     log: &LogServer,
+    tenant: TenantId,
     order: SessionOrder,
     limit: u32,
 ) -> Result<SessionReports, ControlRefusal> {
@@ -61,22 +51,22 @@ pub(crate) async fn list(
     }
     let is_by_backlog = matches!(order, SessionOrder::ByBacklog);
     let largest = if is_by_backlog {
-        largest_backlogs(log, shards, revision).await
+        largest_backlogs(log, tenant, shards, revision).await
     } else {
         Vec::new()
     };
     // Select the sessions on a blocking thread, as there may be millions of them.
     let task = tokio::task::spawn_blocking(move || {
         let (readers, total) = match order {
-            SessionOrder::ByName { search, from } => sessions.search(&search, &from, limit),
+            SessionOrder::ByName { search, from } => sessions.search(tenant, &search, &from, limit),
             SessionOrder::ByBacklog => {
                 let mut readers = largest;
                 if readers.len() < limit {
                     let known: BTreeSet<ReaderId> = readers.iter().cloned().collect();
-                    let lagging = sessions.most_lagging(&stored, limit).into_iter();
+                    let lagging = sessions.most_lagging(tenant, &stored, limit).into_iter();
                     readers.extend(lagging.filter(|reader| !known.contains(reader)));
                 }
-                (readers, sessions.count())
+                (readers, sessions.count_in(tenant))
             }
         };
         // Topic filters are reported only when a single session is looked up by its ID.
@@ -119,8 +109,13 @@ pub(crate) async fn list(
     Ok(listing)
 }
 
-/// The sessions and groups with the most messages, as far as a survey shows.
-async fn largest_backlogs(log: &LogServer, shards: Vec<u8>, revision: Revision) -> Vec<ReaderId> {
+/// The tenant's sessions and groups with the most messages, as far as a survey shows.
+async fn largest_backlogs(
+    log: &LogServer,
+    tenant: TenantId,
+    shards: Vec<u8>,
+    revision: Revision,
+) -> Vec<ReaderId> {
     let surveys = shards.into_iter().map(|shard| {
         within_timeout(log.survey(SurveyQuery {
             shard,
@@ -132,7 +127,8 @@ async fn largest_backlogs(log: &LogServer, shards: Vec<u8>, revision: Revision) 
     let surveys = join_all(surveys).await.into_iter().flatten();
     let holders = surveys.flat_map(|survey| survey.holders);
     let mut messages = BTreeMap::<ReaderId, u64>::new();
-    for (consumer, usage) in holders.flat_map(|holder| holder.consumers) {
+    let consumers = holders.flat_map(|holder| holder.consumers);
+    for (consumer, usage) in consumers.filter(|(consumer, _)| consumer.tenant() == tenant) {
         *messages.entry(consumer).or_default() += usage.size.messages;
     }
     let mut largest = Vec::from_iter(messages);

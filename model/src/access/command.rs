@@ -14,9 +14,10 @@ use thiserror::Error;
 use super::credentials::RevokedUser;
 use super::policy::PolicySettings;
 use super::rule::{Rule, RuleId, StoredRule};
+use super::tenants::{Tenant, TenantEdit, TenantRejection};
 use super::user::{ManagedBy, OldPassword, PasswordHash, User, UserName};
 pub use crate::ids::ImportId;
-use crate::ids::{Revision, Timestamp};
+use crate::ids::{Revision, TenantId, Timestamp};
 use crate::limits::{
     MAX_PASSWORD_HASH_BYTES, MAX_REVOKED_USERS, MAX_RULE_TEXT_BYTES, MAX_RULES,
     MAX_RULES_PER_SCOPE, MAX_STAGED_EDITS, MAX_USERS,
@@ -111,6 +112,16 @@ pub enum Edit {
     ReleaseDelayed {
         name: UserName,
     },
+    /// Like `AddRule`, in a tenant. [`Edit::add_rule`] chooses between the two.
+    AddRuleIn {
+        tenant: TenantId,
+        rule: Box<Rule>,
+        priority: i32,
+    },
+    /// Like `DenyByDefault`, in a tenant. [`Edit::deny_by_default`] chooses between the two.
+    DenyByDefaultIn(TenantId),
+    /// Cannot be part of an import.
+    Tenant(Box<TenantEdit>),
 }
 
 /// A change to the access tables of a view.
@@ -135,11 +146,35 @@ pub enum PolicyChange {
     FileDigestSet([u8; 32]),
     RuleUpdated(StoredRule),
     OldPasswordSet(UserName, Option<OldPassword>),
-    Revoked(Revision, Box<Rule>),
+    Revoked(TenantId, Revision, Box<Rule>),
     /// Gives the revocations of a draft the revision at which it is committed.
     RevocationsDated(Revision),
     RevokedUserSet(UserName, Option<Box<RevokedUser>>),
     PasswordResetSet(UserName, Option<Revision>),
+    DefaultDeniedIn(TenantId),
+    TenantSet(Box<Tenant>),
+    TenantRemoved(TenantId),
+}
+
+impl PolicyChange {
+    pub(crate) fn tenant(&self) -> TenantId {
+        match self {
+            Self::UserSet(name, _)
+            | Self::UserRemoved(name)
+            | Self::OldPasswordSet(name, _)
+            | Self::RevokedUserSet(name, _)
+            | Self::PasswordResetSet(name, _) => name.tenant(),
+            Self::RuleAdded(stored) | Self::RuleUpdated(stored) => stored.id.tenant(),
+            Self::RuleRemoved(id) => id.tenant(),
+            Self::TenantSet(tenant) => tenant.id,
+            Self::Revoked(tenant, ..)
+            | Self::DefaultDeniedIn(tenant)
+            | Self::TenantRemoved(tenant) => *tenant,
+            Self::DefaultDenied | Self::FileDigestSet(_) | Self::RevocationsDated(_) => {
+                TenantId::DEFAULT
+            }
+        }
+    }
 }
 
 /// The import that owns the draft.
@@ -160,19 +195,19 @@ pub(crate) struct AccessHeader {
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, Error)]
 pub enum AccessRejection {
-    #[error("the user {0:?} already exists")]
+    #[error("the user {:?} already exists", .0.plain())]
     UserExists(UserName),
-    #[error("there is no user {0:?}")]
+    #[error("there is no user {:?}", .0.plain())]
     NoSuchUser(UserName),
-    #[error("there is no rule {0}")]
+    #[error("there is no rule {}", .0.number())]
     NoSuchRule(RuleId),
-    #[error("the user {0:?} is declared in the access file; change it there")]
+    #[error("the user {:?} is declared in the access file; change it there", .0.plain())]
     DeclaredUser(UserName),
     #[error("rule {0} is declared in the access file; change it there")]
     DeclaredRule(RuleId),
-    #[error("a cluster can have at most {MAX_USERS} users")]
+    #[error("a cluster can have at most {MAX_USERS} users, and a tenant no more than remain free")]
     TooManyUsers,
-    #[error("a cluster can have at most {MAX_RULES} rules")]
+    #[error("a cluster can have at most {MAX_RULES} rules, and a tenant no more than remain free")]
     TooManyRules,
     #[error(
         "at most {MAX_RULES_PER_SCOPE} rules can name the same user, the same client ID, or neither"
@@ -188,14 +223,16 @@ pub enum AccessRejection {
     ImportInProgress,
     #[error("the import stalled and was discarded; nothing was changed")]
     ImportDiscarded,
-    #[error("the user name {0:?} starts with `clientid:`, which is reserved")]
+    #[error("the user name {:?} starts with `clientid:`, which is reserved", .0.plain())]
     ReservedName(UserName),
-    #[error("another request has just changed rule {0}")]
+    #[error("another request has just changed rule {}", .0.number())]
     RuleChanged(RuleId),
-    #[error("the user {0:?} has not been revoked")]
+    #[error("the user {:?} has not been revoked", .0.plain())]
     NotRevoked(UserName),
     #[error("a cluster can have at most {MAX_REVOKED_USERS} revocations")]
     TooManyRevocations,
+    #[error(transparent)]
+    Tenant(#[from] TenantRejection),
 }
 
 impl AccessCommand {
@@ -209,6 +246,25 @@ impl AccessCommand {
 }
 
 impl Edit {
+    pub fn add_rule(tenant: TenantId, rule: Rule, priority: i32) -> Self {
+        if tenant.is_default() {
+            return Self::AddRule { rule, priority };
+        }
+        Self::AddRuleIn {
+            tenant,
+            rule: Box::new(rule),
+            priority,
+        }
+    }
+
+    pub const fn deny_by_default(tenant: TenantId) -> Self {
+        if tenant.is_default() {
+            Self::DenyByDefault
+        } else {
+            Self::DenyByDefaultIn(tenant)
+        }
+    }
+
     pub(crate) const fn required_version(&self) -> Option<u16> {
         match self {
             Self::UpdateRule { .. }
@@ -217,6 +273,9 @@ impl Edit {
             | Self::RevokeUser { .. }
             | Self::ReinstateUser { .. }
             | Self::UndoRevocation { .. }
+            | Self::AddRuleIn { .. }
+            | Self::DenyByDefaultIn(_)
+            | Self::Tenant(_)
             | Self::ReleaseDelayed { .. } => Some(4),
             _ => None,
         }
@@ -244,7 +303,12 @@ impl Edit {
                 let lengths = [expected.rule.text_lengths(), rule.text_lengths()];
                 256 + lengths.iter().flatten().sum::<usize>()
             }
-            Self::RemoveRule { .. } | Self::DenyByDefault | Self::SetFileDigest(_) => 0,
+            Self::AddRuleIn { rule, .. } => 256 + rule.text_lengths().iter().sum::<usize>(),
+            Self::Tenant(edit) => edit.bytes(),
+            Self::RemoveRule { .. }
+            | Self::DenyByDefault
+            | Self::DenyByDefaultIn(_)
+            | Self::SetFileDigest(_) => 0,
         }
     }
 }

@@ -1,8 +1,6 @@
 //! Which credentials have ended, and what that means for the wills and delayed messages that were
 //! accepted under them. See `docs/design/authorization.md`.
 
-use std::ops::Bound;
-
 use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
 
@@ -11,7 +9,7 @@ use super::policy::Policy;
 use super::principal::{Method, Principal, WillAuthor};
 use super::user::{PasswordHash, UserName};
 use crate::digest::RowHasher;
-use crate::ids::{Epoch, Revision, Timestamp};
+use crate::ids::{Epoch, Revision, TenantId, Timestamp};
 use crate::retained::QoS;
 use crate::table::Schema;
 
@@ -53,6 +51,8 @@ pub enum HoldReason {
     Denied,
     #[error("banned")]
     Banned,
+    #[error("tenant suspended")]
+    TenantSuspended,
 }
 
 impl RevokedUser {
@@ -76,13 +76,13 @@ impl Policy {
         self.revoked_users.len()
     }
 
-    /// Iterates over the revocations in name order, starting at `name`.
-    pub fn revoked_users_from(
+    /// Iterates over a tenant's revocations in name order, from the stored text `from` on.
+    pub fn revoked_users_of(
         &self,
-        name: Option<&UserName>,
-    ) -> impl Iterator<Item = (&UserName, &RevokedUser)> {
-        let from = name.cloned().map_or(Bound::Unbounded, Bound::Included);
-        self.revoked_users.range((from, Bound::Unbounded))
+        tenant: TenantId,
+        from: &str,
+    ) -> impl Iterator<Item = (&UserName, &RevokedUser)> + use<'_> {
+        self.revoked_users.of_tenant(tenant, from)
     }
 
     /// Whether a stored user has this name, and needs another password before it can log in.
@@ -137,6 +137,9 @@ impl Policy {
         stamp: Option<AccessStamp>,
         request: (&str, QoS, bool),
     ) -> Option<HoldReason> {
+        if !self.tenants.is_active(TenantId::of(client_id)) {
+            return Some(HoldReason::TenantSuspended);
+        }
         if let Some(name) = &author.user {
             let credentials = stamp.unwrap_or_default().credentials;
             let revoked = self.revoked_user(name);

@@ -7,6 +7,8 @@
 //! then checked. A shared subscription needs *all* of them, or the member could take messages from
 //! its group that it cannot receive.
 //!
+//! Rules belong to one tenant and have its plain names. Clients and topics are given in stored form.
+//!
 //! A group that any rule names is *protected*. Its members must pass two checks: by the rules that
 //! name the group alone, and by those rules together with the ones that name no group. A rule
 //! without a group can therefore keep a client out of a protected group, but cannot let it in.
@@ -21,8 +23,9 @@ use super::rule::{Action, Permission, QosSet, Rule, RuleId, StoredRule};
 use super::topic::{Placeholders, Relation, RuleTopic};
 use super::user::UserName;
 use crate::digest::RowHasher;
-use crate::ids::Revision;
+use crate::ids::{Revision, TenantId};
 use crate::retained::QoS;
+use crate::tenant::plain;
 use crate::topic::filter::TopicFilter;
 use crate::topic::reserved::object_topic;
 
@@ -45,7 +48,7 @@ pub struct Client<'a> {
 pub struct Permissions {
     /// The rules for the user, for the client ID and for everyone.
     lists: [Option<RuleList>; 3],
-    protected_groups: ProtectedGroups,
+    protected_groups: Option<ProtectedGroups>,
     is_superuser: bool,
     denies_by_default: bool,
 }
@@ -133,12 +136,12 @@ impl GroupRules<'_> {
 /// mosquitto bridge reports under its own client ID.
 #[inline]
 pub fn is_reserved(topic: &str, client_id: &str) -> bool {
-    let Some(rest) = topic.strip_prefix("$SYS") else {
+    let Some(rest) = plain(topic).strip_prefix("$SYS") else {
         return false;
     };
     let bridge = rest.strip_prefix("/broker/connection/");
     let bridge = bridge.and_then(|rest| rest.strip_suffix("/state"));
-    (rest.is_empty() || rest.starts_with('/')) && bridge != Some(client_id)
+    (rest.is_empty() || rest.starts_with('/')) && bridge != Some(plain(client_id))
 }
 
 impl Policy {
@@ -147,21 +150,22 @@ impl Policy {
         let is_superuser = client
             .principal
             .is_some_and(|principal| self.is_superuser(principal));
+        let tenant = client.tenant();
         let mut lists = [None, None, None];
-        if self.rule_count() > 0 {
+        if self.counts(tenant).rules > 0 {
             let user = client.user().map(|user| Scope::User(user.into()));
             let scopes = [
                 user,
-                Some(Scope::Client(client.id.into())),
+                Some(Scope::Client(plain(client.id).into())),
                 Some(Scope::Everyone),
             ];
-            lists = scopes.map(|scope| Some(narrowed(self.rules_in(&scope?)?, client)));
+            lists = scopes.map(|scope| Some(narrowed(self.rules_in(tenant, scope?)?, client)));
         }
         Permissions {
             lists,
-            protected_groups: Arc::clone(&self.protected_groups),
+            protected_groups: self.protected_groups(tenant).cloned(),
             is_superuser,
-            denies_by_default: self.settings.denies_by_default
+            denies_by_default: self.settings_of(tenant).denies_by_default
                 || grant.is_some_and(|grant| grant.rules.is_some()),
         }
     }
@@ -175,7 +179,8 @@ impl Policy {
         qos: QoS,
     ) -> bool {
         let request = Request::Receive { qos };
-        let mut later = self.revocations.later_than(revision);
+        let mut later = self.revocations.later_than(client.tenant(), revision);
+        let topic = plain(topic);
         later.any(|rule| relation(rule, client, request, topic) == Relation::Covers)
     }
 
@@ -186,6 +191,9 @@ impl Policy {
         client_id: &str,
         (topic, qos, retain): (&str, QoS, bool),
     ) -> bool {
+        if !self.tenants.is_active(TenantId::of(client_id)) {
+            return false;
+        }
         if author.is_granted {
             return true;
         }
@@ -238,14 +246,18 @@ impl Policy {
 }
 
 impl<'a> Client<'a> {
+    fn tenant(self) -> TenantId {
+        TenantId::of(self.id)
+    }
+
     fn user(self) -> Option<&'a str> {
-        self.principal.map(|principal| principal.name.as_str())
+        self.principal.map(|principal| principal.name.plain())
     }
 
     fn placeholders(self) -> Placeholders<'a> {
         Placeholders {
             username: self.user(),
-            client_id: self.id,
+            client_id: plain(self.id),
         }
     }
 
@@ -293,8 +305,8 @@ impl Permissions {
             }
             (ours, theirs) => ours == theirs,
         };
-        let has_same_groups = Arc::ptr_eq(&self.protected_groups, &other.protected_groups)
-            || self.protected_groups.is_empty() && other.protected_groups.is_empty();
+        let [ours, theirs] = [self, other].map(|each| each.protected_groups.as_ref());
+        let has_same_groups = ours.map(Arc::as_ptr) == theirs.map(Arc::as_ptr);
         iter::zip(&self.lists, &other.lists).all(is_same)
             && has_same_groups
             && self.is_superuser == other.is_superuser
@@ -338,6 +350,7 @@ impl Permissions {
     /// Finds the rule by which [`Self::receive`] decides on a topic.
     pub fn ruling(&self, client: Client<'_>, topic: &str, qos: QoS) -> Ruling {
         let request = Request::Receive { qos };
+        let topic = plain(topic);
         let mut rules = self.delivery_rules(client);
         let first = rules.find(|rule| relation(rule, client, request, topic) == Relation::Covers);
         let filter = match first.map(|rule| &rule.topic) {
@@ -384,7 +397,9 @@ impl Permissions {
         topics: &str,
         group: Option<&str>,
     ) -> Decision {
-        let Some(group) = group.filter(|group| self.protected_groups.contains_key(*group)) else {
+        let protected = self.protected_groups.as_ref();
+        let is_protected = |group: &&str| protected.is_some_and(|all| all.contains_key(*group));
+        let Some(group) = group.filter(is_protected) else {
             return self.decide(client, request, topics, GroupRules::Ignored);
         };
         let membership = self.decide(client, request, topics, GroupRules::Only(group));
@@ -409,6 +424,7 @@ impl Permissions {
         if self.is_superuser {
             return Decision::new(Coverage::All, Reason::Superuser);
         }
+        let topics = plain(topics);
         // The first rule that allows some of the topics, and whether any rule denies some.
         let mut first_grant = None;
         let mut has_denial = false;
@@ -479,7 +495,7 @@ fn narrowed(list: &RuleList, client: Client<'_>) -> RuleList {
 #[inline]
 fn concerns(rule: &Rule, client: Client<'_>) -> bool {
     rule.user.matches(client.user())
-        && rule.client.matches(Some(client.id))
+        && rule.client.matches(Some(plain(client.id)))
         && rule
             .address
             .is_none_or(|cidr| cidr.contains(client.address))

@@ -1,18 +1,18 @@
-//! The users and ACL rules of a cluster.
+//! The tenants of a cluster, and their users and ACL rules.
 
-use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::credentials::{PasswordResets, RevokedUsers};
+use super::credentials::{PasswordResets, RevokedUser, RevokedUsers};
 use super::principal::{Method, Principal};
 use super::revocations::Revocations;
 use super::rule::{NameMatcher, Rule, RuleId, StoredRule};
+use super::tenants::Tenants;
 use super::user::{OldPassword, PasswordHash, User, UserName};
 use crate::digest::RowHasher;
-use crate::ids::{Digest, Timestamp};
+use crate::ids::{Digest, TenantId, Timestamp};
 use crate::table::{Schema, Table};
 use crate::text::contains_ignore_case;
 
@@ -22,7 +22,9 @@ const SETTINGS_TAG: u8 = 20;
 /// Cloning takes constant time, and a clone is unaffected by later changes.
 #[derive(Clone, Debug, Default)]
 pub struct Policy {
+    /// Those of the default tenant.
     pub(crate) settings: PolicySettings,
+    pub(crate) tenants: Tenants,
     pub(crate) users: Table<Users>,
     pub(crate) rules: Table<Rules>,
     pub(crate) revocations: Table<Revocations>,
@@ -33,9 +35,25 @@ pub struct Policy {
     password_expiries: OrdSet<(Timestamp, UserName)>,
     /// Derived from `rules`, so that a client is checked only against the rules that can concern
     /// it.
-    by_scope: OrdMap<Scope, RuleList>,
+    by_scope: OrdMap<(TenantId, Scope), RuleList>,
     /// Derived from `rules`.
-    pub(super) protected_groups: ProtectedGroups,
+    protected_groups: OrdMap<TenantId, ProtectedGroups>,
+    /// Derived from `users`, `rules` and `revoked_users`. Has no row of zeros.
+    counts: OrdMap<TenantId, PolicyCounts>,
+}
+
+/// What one tenant has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PolicyCounts {
+    pub users: usize,
+    pub rules: usize,
+    pub revoked_users: usize,
+}
+
+impl PolicyCounts {
+    pub(crate) fn is_empty(self) -> bool {
+        self == Self::default()
+    }
 }
 
 /// The flags are never cleared, so that removing the last user or rule does not open the cluster.
@@ -75,8 +93,84 @@ impl Scope {
 }
 
 impl Policy {
+    /// Those of the default tenant.
     pub const fn settings(&self) -> &PolicySettings {
         &self.settings
+    }
+
+    /// A tenant that has been deleted is closed.
+    pub fn settings_of(&self, tenant: TenantId) -> PolicySettings {
+        if tenant.is_default() {
+            return self.settings;
+        }
+        let closed = PolicySettings {
+            has_had_users: true,
+            denies_by_default: true,
+            file_digest: None,
+        };
+        self.tenants.get(tenant).map_or(closed, |row| row.access)
+    }
+
+    pub(super) fn update_settings(
+        &mut self,
+        tenant: TenantId,
+        update: impl FnOnce(&mut PolicySettings),
+    ) {
+        if tenant.is_default() {
+            return update(&mut self.settings);
+        }
+        let Some(row) = self.tenants.get(tenant) else {
+            return;
+        };
+        let mut access = row.access;
+        update(&mut access);
+        if access != row.access {
+            let mut row = row.clone();
+            row.access = access;
+            self.tenants.insert(row);
+        }
+    }
+
+    pub const fn tenants(&self) -> &Tenants {
+        &self.tenants
+    }
+
+    pub fn counts(&self, tenant: TenantId) -> PolicyCounts {
+        self.counts.get(&tenant).copied().unwrap_or_default()
+    }
+
+    fn update_counts(&mut self, tenant: TenantId, update: impl FnOnce(&mut PolicyCounts)) {
+        let counts = self.counts.entry(tenant).or_default();
+        update(counts);
+        if counts.is_empty() {
+            self.counts.remove(&tenant);
+        }
+    }
+
+    pub(crate) fn set_user(&mut self, name: UserName, user: Option<User>) {
+        let tenant = name.tenant();
+        let added = usize::from(user.is_some());
+        let previous = match user {
+            Some(user) => self.users.insert(name, user),
+            None => self.users.remove(&name),
+        };
+        let removed = usize::from(previous.is_some());
+        self.update_counts(tenant, |counts| {
+            counts.users = counts.users + added - removed
+        });
+    }
+
+    pub(crate) fn set_revoked_user(&mut self, name: UserName, revoked: Option<RevokedUser>) {
+        let tenant = name.tenant();
+        let added = usize::from(revoked.is_some());
+        let previous = match revoked {
+            Some(revoked) => self.revoked_users.insert(name, revoked),
+            None => self.revoked_users.remove(&name),
+        };
+        let removed = usize::from(previous.is_some());
+        self.update_counts(tenant, |counts| {
+            counts.revoked_users = counts.revoked_users + added - removed;
+        });
     }
 
     pub fn user(&self, name: &UserName) -> Option<&User> {
@@ -112,35 +206,35 @@ impl Policy {
         }
     }
 
-    /// Iterates over the users in name order, starting at `name`.
-    pub fn users_from(&self, name: Option<&UserName>) -> impl Iterator<Item = (&UserName, &User)> {
-        let from = name.cloned().map_or(Bound::Unbounded, Bound::Included);
-        self.users.range((from, Bound::Unbounded))
+    /// Iterates over a tenant's users in name order, from the stored text `from` on.
+    pub fn users_of(
+        &self,
+        tenant: TenantId,
+        from: &str,
+    ) -> impl Iterator<Item = (&UserName, &User)> + use<'_> {
+        self.users.of_tenant(tenant, from)
     }
 
-    /// Like `users_from`, for the names that contain `search`. Returns up to `limit` users, and the
+    /// Like `users_of`, for the names that contain `search`. Returns up to `limit` users, and the
     /// total number of such names.
     pub fn search_users(
         &self,
+        tenant: TenantId,
         search: &str,
         from: Option<&UserName>,
         limit: usize,
     ) -> (Vec<(&UserName, &User)>, usize) {
         let is_selected =
-            |(name, _): &(&UserName, &User)| contains_ignore_case(name.as_str(), search);
+            |(name, _): &(&UserName, &User)| contains_ignore_case(name.plain(), search);
         let total = match search {
-            "" => self.user_count(),
-            _ => self.users_from(None).filter(is_selected).count(),
+            "" => self.counts(tenant).users,
+            _ => self.users_of(tenant, "").filter(is_selected).count(),
         };
-        (
-            self.users_from(from)
-                .filter(is_selected)
-                .take(limit)
-                .collect(),
-            total,
-        )
+        let users = self.users_of(tenant, from.map_or("", UserName::as_str));
+        (users.filter(is_selected).take(limit).collect(), total)
     }
 
+    /// Counts those of all tenants, as does [`Self::rule_count`].
     pub fn user_count(&self) -> usize {
         self.users.len()
     }
@@ -149,9 +243,12 @@ impl Policy {
         self.rules.get(&id).map(Arc::as_ref)
     }
 
-    /// Iterates over the rules in ID order. Sort them by [`StoredRule::order`] for display.
-    pub fn rules(&self) -> impl Iterator<Item = &StoredRule> {
-        self.rules.iter().map(|(_, rule)| rule.as_ref())
+    /// Iterates over a tenant's rules in ID order. Sort them by [`StoredRule::order`] for display.
+    pub fn rules_of(&self, tenant: TenantId) -> impl Iterator<Item = &StoredRule> {
+        let (first, last) = RuleId::bounds(tenant);
+        self.rules
+            .range(first..=last)
+            .map(|(_, rule)| rule.as_ref())
     }
 
     pub fn rule_count(&self) -> usize {
@@ -159,12 +256,13 @@ impl Policy {
     }
 
     /// False if the principal logged in as a user that has since been removed, or with a password
-    /// that is no longer valid, or if it has been revoked. No login is accepted under the name of a
+    /// that is no longer valid, or if it has been revoked, or its tenant is not active. No login is accepted under the name of a
     /// sink or source, which release 0.3 allowed a stored user to have.
     pub fn accepts(&self, principal: &Principal) -> bool {
         let revoked = self.revoked_user(&principal.name);
         let is_revoked = revoked.is_some_and(|revoked| !revoked.accepts(&principal.method));
-        if is_revoked || principal.name.is_connector() {
+        let is_active = self.tenants.is_active(principal.name.tenant());
+        if is_revoked || !is_active || principal.name.is_connector() {
             return false;
         }
         let Method::Password(hash) = &principal.method else {
@@ -186,17 +284,24 @@ impl Policy {
     }
 
     /// Whether a rule names the group, so that only such a rule can admit a member.
-    pub fn is_group_protected(&self, group: &str) -> bool {
-        self.protected_groups.contains_key(group)
+    pub fn is_group_protected(&self, tenant: TenantId, group: &str) -> bool {
+        let groups = self.protected_groups(tenant);
+        groups.is_some_and(|groups| groups.contains_key(group))
     }
 
-    pub(super) fn rules_in(&self, scope: &Scope) -> Option<&RuleList> {
-        self.by_scope.get(scope)
+    /// `None` if there are none.
+    pub(super) fn protected_groups(&self, tenant: TenantId) -> Option<&ProtectedGroups> {
+        self.protected_groups.get(&tenant)
     }
 
-    /// The number of stored rules that are checked for the same clients as `rule`.
-    pub(crate) fn rules_in_scope_of(&self, rule: &Rule) -> usize {
-        self.rules_in(&Scope::of(rule)).map_or(0, |list| list.len())
+    pub(super) fn rules_in(&self, tenant: TenantId, scope: Scope) -> Option<&RuleList> {
+        self.by_scope.get(&(tenant, scope))
+    }
+
+    /// The stored rules that are checked for the same clients as `rule`.
+    pub(crate) fn rules_in_scope_of(&self, tenant: TenantId, rule: &Rule) -> &[Arc<StoredRule>] {
+        let list = self.rules_in(tenant, Scope::of(rule));
+        list.map_or(&[], |list| list.as_slice())
     }
 
     pub(crate) fn is_same_scope(rule: &Rule, other: &Rule) -> bool {
@@ -205,11 +310,14 @@ impl Policy {
 
     pub(crate) fn insert_rule(&mut self, stored: Arc<StoredRule>) {
         self.remove_rule(stored.id);
-        let list = Arc::make_mut(self.by_scope.entry(Scope::of(&stored.rule)).or_default());
+        let tenant = stored.id.tenant();
+        self.update_counts(tenant, |counts| counts.rules += 1);
+        let scope = (tenant, Scope::of(&stored.rule));
+        let list = Arc::make_mut(self.by_scope.entry(scope).or_default());
         let index = list.partition_point(|other| other.order() < stored.order());
         list.insert(index, Arc::clone(&stored));
         if let Some(group) = &stored.rule.group {
-            let groups = Arc::make_mut(&mut self.protected_groups);
+            let groups = Arc::make_mut(self.protected_groups.entry(tenant).or_default());
             *groups.entry(group.clone()).or_default() += 1;
         }
         self.rules.insert(stored.id, stored);
@@ -219,7 +327,9 @@ impl Policy {
         let Some(stored) = self.rules.remove(&id) else {
             return;
         };
-        let scope = Scope::of(&stored.rule);
+        let tenant = id.tenant();
+        self.update_counts(tenant, |counts| counts.rules -= 1);
+        let scope = (tenant, Scope::of(&stored.rule));
         let Some(list) = self.by_scope.get_mut(&scope) else {
             panic!("rule {id} is not indexed");
         };
@@ -229,9 +339,12 @@ impl Policy {
             self.by_scope.remove(&scope);
         }
         if let Some(group) = &stored.rule.group {
-            let groups = Arc::make_mut(&mut self.protected_groups);
+            let groups = Arc::make_mut(self.protected_groups.entry(tenant).or_default());
             if let Some(count @ 2..) = groups.remove(group) {
                 groups.insert(group.clone(), count - 1);
+            }
+            if groups.is_empty() {
+                self.protected_groups.remove(&tenant);
             }
         }
     }
@@ -243,6 +356,7 @@ impl Policy {
         hasher.write_u64(u64::from(settings.denies_by_default));
         hasher.write_bytes(settings.file_digest.as_ref().map_or(&[], |digest| digest));
         let tables = [
+            self.tenants.digest(),
             self.users.digest(),
             self.rules.digest(),
             self.revocations.digest(),
@@ -254,6 +368,7 @@ impl Policy {
     }
 
     pub(crate) fn validate(&self) {
+        self.tenants.validate();
         self.users.validate();
         self.rules.validate();
         self.revocations.validate();
@@ -265,6 +380,13 @@ impl Policy {
         for (_, rule) in self.rules.iter() {
             rebuilt.insert_rule(Arc::clone(rule));
         }
+        for (name, _) in self.users.iter() {
+            rebuilt.update_counts(name.tenant(), |counts| counts.users += 1);
+        }
+        for (name, _) in self.revoked_users.iter() {
+            rebuilt.update_counts(name.tenant(), |counts| counts.revoked_users += 1);
+        }
+        assert_eq!(self.counts, rebuilt.counts);
         assert_eq!(self.by_scope, rebuilt.by_scope);
         assert_eq!(self.protected_groups, rebuilt.protected_groups);
     }

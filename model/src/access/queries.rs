@@ -1,6 +1,7 @@
 //! Queries for the admin API: pages of rules, rules that cannot match, and the edits that an import
 //! needs. Most of them visit every rule, so call them on a clone, outside any lock.
 
+use crate::ids::TenantId;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
 use super::command::Edit;
@@ -12,6 +13,7 @@ use super::user::{ManagedBy, PasswordHash, User, UserName};
 /// Selects rules in evaluation order.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RuleQuery<'a> {
+    pub tenant: TenantId,
     /// Only the rules that name exactly this user.
     pub user: Option<&'a str>,
     /// Only the rules that name exactly this client ID.
@@ -31,7 +33,7 @@ impl Policy {
         };
         let mut lowest = BinaryHeap::new();
         let mut total = 0;
-        for stored in self.rules() {
+        for stored in self.rules_of(query.tenant) {
             let rule = &stored.rule;
             let is_selected = names(&rule.user, query.user)
                 && names(&rule.client, query.client)
@@ -59,15 +61,16 @@ impl Policy {
 
     /// The priority that puts a new rule before all others, and before later ones of priority 0.
     /// `None` if a rule has the lowest possible priority.
-    pub fn first_priority(&self) -> Option<i32> {
-        let priorities = self.rules().map(|stored| stored.priority);
+    pub fn first_priority(&self, tenant: TenantId) -> Option<i32> {
+        let priorities = self.rules_of(tenant).map(|stored| stored.priority);
         priorities.fold(0, i32::min).checked_sub(1)
     }
 
     /// If `rule` could never match once added through the API, returns an earlier rule that decides
     /// in its place. Misses a rule whose topics or clients are covered only by several together.
-    pub fn shadowing_rule(&self, rule: &Rule, priority: i32) -> Option<RuleId> {
-        self.shadowing_rule_of(RuleId::new(u64::MAX), rule, priority)
+    pub fn shadowing_rule(&self, tenant: TenantId, rule: &Rule, priority: i32) -> Option<RuleId> {
+        let (_, last) = RuleId::bounds(tenant);
+        self.shadowing_rule_of(last, rule, priority)
     }
 
     /// Like [`Self::shadowing_rule`], if `rule` were to replace the rule `id`.
@@ -86,7 +89,7 @@ impl Policy {
         ];
         let first_to_decide = |action: Action| {
             let lists = scopes.iter().flatten();
-            let lists = lists.filter_map(|scope| self.rules_in(scope));
+            let lists = lists.filter_map(|scope| self.rules_in(id.tenant(), scope.clone()));
             let earlier = lists.flat_map(|list| list.iter());
             let mut covering: Vec<&StoredRule> = earlier
                 .filter(|other| other.id != id && other.order() < (priority, ManagedBy::Api, id))
@@ -109,20 +112,20 @@ impl Policy {
     }
 
     /// The numbers of users and of rules that do not come from the access file.
-    pub fn api_counts(&self) -> (usize, usize) {
-        let users = self.users_from(None);
+    pub fn api_counts(&self, tenant: TenantId) -> (usize, usize) {
+        let users = self.users_of(tenant, "");
         let users = users.filter(|(_, user)| user.source == ManagedBy::Api);
         let rules = self
-            .rules()
+            .rules_of(tenant)
             .filter(|stored| stored.source == ManagedBy::Api);
         (users.count(), rules.count())
     }
 
     /// The edits that remove the rules that an import replaces: all but those of the access file,
     /// and those for a group. No import can name a group, which would be open without its rules.
-    pub fn edits_to_remove_api_rules(&self) -> Vec<Edit> {
+    pub fn edits_to_remove_api_rules(&self, tenant: TenantId) -> Vec<Edit> {
         let rules = self
-            .rules()
+            .rules_of(tenant)
             .filter(|stored| stored.source == ManagedBy::Api && stored.rule.group.is_none());
         rules
             .map(|stored| Edit::RemoveRule { id: stored.id })
@@ -139,7 +142,7 @@ impl Policy {
     ) -> Vec<Edit> {
         // Removals come first, to make room within the limits.
         let mut edits = Vec::new();
-        for (name, user) in self.users_from(None) {
+        for (name, user) in self.users_of(TenantId::DEFAULT, "") {
             match users.get(name) {
                 Some(declared) if declared == user => _ = users.remove(name),
                 None if user.source == ManagedBy::File => {
@@ -155,7 +158,7 @@ impl Policy {
         // A rule can only be added after the others of its priority, so a stored rule stays only if
         // it is the next one that the file declares.
         for stored in self
-            .rules()
+            .rules_of(TenantId::DEFAULT)
             .filter(|stored| stored.source == ManagedBy::File)
         {
             match missing.get_mut(&stored.priority) {
@@ -277,6 +280,7 @@ mod tests {
         ]);
         let find = |user, client, from, limit| {
             let (rules, total) = policy.find_rules(RuleQuery {
+                tenant: TenantId::DEFAULT,
                 user,
                 client,
                 group: None,
@@ -293,7 +297,7 @@ mod tests {
         assert_eq!(find(Some("alice"), None, None, 9), (vec![1, 2], 2));
         assert_eq!(find(None, Some("c1"), None, 9), (vec![3, 2], 2));
         assert_eq!(find(Some("alice"), Some("c1"), None, 9), (vec![2], 1));
-        assert_eq!(policy.first_priority(), Some(-3));
+        assert_eq!(policy.first_priority(TenantId::DEFAULT), Some(-3));
     }
 
     #[test]
@@ -324,13 +328,23 @@ mod tests {
             ("subscribe a group=g", "all a group=g", true),
         ] {
             let policy = policy(&[(0, ManagedBy::Api, earlier)]);
-            let found = policy.shadowing_rule(&rule(later), 0);
+            let found = policy.shadowing_rule(TenantId::DEFAULT, &rule(later), 0);
             assert_eq!(found.is_some(), is_shadowed, "{earlier}, then {later}");
-            assert_eq!(policy.shadowing_rule(&rule(later), -1), None);
+            assert_eq!(
+                policy.shadowing_rule(TenantId::DEFAULT, &rule(later), -1),
+                None
+            );
         }
         let declared = policy(&[(0, ManagedBy::File, "all #")]);
-        assert_eq!(declared.shadowing_rule(&rule("all a"), 0), None);
-        assert!(declared.shadowing_rule(&rule("all a"), 1).is_some());
+        assert_eq!(
+            declared.shadowing_rule(TenantId::DEFAULT, &rule("all a"), 0),
+            None
+        );
+        assert!(
+            declared
+                .shadowing_rule(TenantId::DEFAULT, &rule("all a"), 1)
+                .is_some()
+        );
     }
 
     #[test]

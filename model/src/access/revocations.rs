@@ -9,57 +9,77 @@ use super::policy::Policy;
 use super::rule::{Action, NameMatcher, Permission, Rule, RuleId};
 use super::topic::RuleTopic;
 use crate::digest::RowHasher;
-use crate::ids::Revision;
+use crate::ids::{Revision, TenantId};
 use crate::table::{Schema, Table};
 
-/// Beyond this number, the oldest are merged into one that covers every client and topic.
+/// Beyond this number in a tenant, the oldest are merged into one that covers every client and topic.
 pub(crate) const MAX_REVOCATIONS: usize = 256;
 /// The revision of a draft's revocations, until the draft is committed.
 pub(crate) const UNDATED: Revision = Revision::new(u64::MAX);
+
+/// The number distinguishes the revocations of one revision.
+pub(crate) type RevocationKey = (TenantId, Revision, u64);
 
 pub(crate) struct Revocations;
 
 impl Schema for Revocations {
     const TAG: u8 = 26;
-    /// The number distinguishes the revocations of one revision.
-    type Key = (Revision, u64);
+    type Key = RevocationKey;
     type Value = Rule;
 
-    fn hash((revision, number): &(Revision, u64), rule: &Rule, hasher: &mut RowHasher) {
+    fn hash((tenant, revision, number): &RevocationKey, rule: &Rule, hasher: &mut RowHasher) {
+        hasher.write_u64(tenant.get().into());
         hasher.write_u64(revision.get());
         hasher.write_u64(*number);
         rule.hash(hasher);
     }
 
-    fn row_bytes(_: &(Revision, u64), rule: &Rule) -> usize {
+    fn row_bytes(_: &RevocationKey, rule: &Rule) -> usize {
         128 + rule.text_lengths().iter().sum::<usize>()
     }
 }
 
 impl Table<Revocations> {
-    pub(super) fn record(&mut self, revision: Revision, rule: Rule) {
-        let previous = self.last_up_to(&(revision, u64::MAX));
-        let number = previous.map_or(0, |((_, number), _)| number + 1);
-        self.insert((revision, number), rule);
-        if self.len() > MAX_REVOCATIONS {
-            self.pop_first();
-            if let Some(oldest) = self.pop_first() {
-                self.insert(oldest, everything());
-            }
+    pub(super) fn record(&mut self, tenant: TenantId, revision: Revision, rule: Rule) {
+        let previous = self.last_up_to(&(tenant, revision, u64::MAX));
+        let previous = previous.filter(|((owner, ..), _)| *owner == tenant);
+        let number = previous.map_or(0, |((.., number), _)| number + 1);
+        self.insert((tenant, revision, number), rule);
+        let keys = self.keys_of(tenant);
+        if keys.len() > MAX_REVOCATIONS {
+            self.remove(&keys[0]);
+            self.insert(keys[1], everything());
+        }
+    }
+
+    fn keys_of(&self, tenant: TenantId) -> Vec<RevocationKey> {
+        let rows = self.range((tenant, Revision::new(0), 0)..=(tenant, UNDATED, u64::MAX));
+        rows.map(|(key, _)| *key).collect()
+    }
+
+    pub(super) fn forget(&mut self, tenant: TenantId) {
+        for key in self.keys_of(tenant) {
+            self.remove(&key);
         }
     }
 
     pub(super) fn date(&mut self, revision: Revision) {
-        let undated: Vec<_> = self.range((UNDATED, 0)..).map(|(key, _)| *key).collect();
-        for key in undated {
+        let keys = self.iter().map(|(key, _)| *key);
+        let undated: Vec<_> = keys.filter(|(_, date, _)| *date == UNDATED).collect();
+        for key @ (tenant, ..) in undated {
             if let Some(rule) = self.remove(&key) {
-                self.record(revision, rule);
+                self.record(tenant, revision, rule);
             }
         }
     }
 
-    pub(super) fn later_than(&self, revision: Revision) -> impl Iterator<Item = &Rule> {
-        self.range((revision, u64::MAX)..).map(|(_, rule)| rule)
+    pub(super) fn later_than(
+        &self,
+        tenant: TenantId,
+        revision: Revision,
+    ) -> impl Iterator<Item = &Rule> {
+        let rows = self.range((tenant, revision, u64::MAX)..=(tenant, UNDATED, u64::MAX));
+        rows.map(|(_, rule)| rule)
     }
 }
 
@@ -77,8 +97,10 @@ impl Policy {
         let removed = |id: RuleId| if_it(Permission::Allow, &self.rule(id)?.rule);
         let mut revoked = Vec::new();
         match change {
-            PolicyChange::RuleAdded(_) | PolicyChange::DefaultDenied
-                if !self.settings.denies_by_default =>
+            PolicyChange::RuleAdded(_)
+            | PolicyChange::DefaultDenied
+            | PolicyChange::DefaultDeniedIn(_)
+                if !self.settings_of(change.tenant()).denies_by_default =>
             {
                 revoked.push(everything());
             }
@@ -92,7 +114,7 @@ impl Policy {
                 if !new.is_superuser && self.user(name).is_some_and(|old| old.is_superuser) =>
             {
                 revoked.push(Rule {
-                    user: NameMatcher::Exact(name.to_string()),
+                    user: NameMatcher::Exact(name.plain().to_owned()),
                     ..everything()
                 });
             }

@@ -173,6 +173,11 @@ impl Rule {
             && (action == Action::Subscribe || self.retain.is_none() || self.retain == other.retain)
     }
 
+    pub(crate) fn has_regex(&self) -> bool {
+        let mut matchers = [&self.user, &self.client].into_iter();
+        matchers.any(|matcher| matches!(matcher, NameMatcher::Regex(_)))
+    }
+
     /// Whether the rule can apply to a message for a subscription that is not shared.
     pub(super) fn decides_deliveries(&self) -> bool {
         self.action != Action::Publish && self.group.is_none()

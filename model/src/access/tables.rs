@@ -6,7 +6,7 @@ use super::command::{AccessChange, AccessHeader, Import, PolicyChange};
 use super::policy::{Policy, PolicySettings};
 use super::rule::RuleId;
 use crate::digest::RowHasher;
-use crate::ids::Digest;
+use crate::ids::{Digest, TenantId};
 
 /// Digest tag of the draft and the rule counter; distinct from the tags of all tables.
 const DRAFT_TAG: u8 = 21;
@@ -15,7 +15,7 @@ const DRAFT_TAG: u8 = 21;
 pub(crate) struct AccessTables {
     pub(crate) policy: Policy,
     pub(crate) draft: Option<(Import, Policy)>,
-    /// Rule IDs are never reused.
+    /// Has no tenant. Rule IDs are never reused.
     pub(crate) last_rule_id: RuleId,
 }
 
@@ -24,7 +24,7 @@ impl AccessTables {
         if let AccessChange::Live(PolicyChange::RuleAdded(stored))
         | AccessChange::Staged(PolicyChange::RuleAdded(stored)) = &change
         {
-            self.last_rule_id = stored.id;
+            self.last_rule_id = RuleId::new(stored.id.number());
         }
         match (change, &mut self.draft) {
             (AccessChange::Live(change), draft) => {
@@ -107,16 +107,17 @@ impl Policy {
     pub fn apply(&mut self, change: PolicyChange) {
         match change {
             PolicyChange::UserSet(name, user) => {
-                self.settings.has_had_users = true;
-                self.users.insert(name, user);
+                self.update_settings(name.tenant(), |settings| settings.has_had_users = true);
+                self.set_user(name, Some(user));
             }
-            PolicyChange::UserRemoved(name) => _ = self.users.remove(&name),
+            PolicyChange::UserRemoved(name) => self.set_user(name, None),
             PolicyChange::RuleAdded(stored) => {
-                self.settings.denies_by_default = true;
+                self.deny_by_default(stored.id.tenant());
                 self.insert_rule(Arc::new(stored));
             }
             PolicyChange::RuleRemoved(id) => self.remove_rule(id),
-            PolicyChange::DefaultDenied => self.settings.denies_by_default = true,
+            PolicyChange::DefaultDenied => self.deny_by_default(TenantId::DEFAULT),
+            PolicyChange::DefaultDeniedIn(tenant) => self.deny_by_default(tenant),
             PolicyChange::FileDigestSet(digest) => self.settings.file_digest = Some(digest),
             PolicyChange::RuleUpdated(stored) => {
                 // A draft may have removed the rule.
@@ -125,16 +126,31 @@ impl Policy {
                 }
             }
             PolicyChange::OldPasswordSet(name, old) => self.set_old_password(name, old),
-            PolicyChange::Revoked(revision, rule) => self.revocations.record(revision, *rule),
-            PolicyChange::RevocationsDated(revision) => self.revocations.date(revision),
-            PolicyChange::RevokedUserSet(name, Some(revoked)) => {
-                self.revoked_users.insert(name, *revoked);
+            PolicyChange::Revoked(tenant, revision, rule) => {
+                self.revocations.record(tenant, revision, *rule)
             }
-            PolicyChange::RevokedUserSet(name, None) => _ = self.revoked_users.remove(&name),
+            PolicyChange::RevocationsDated(revision) => self.revocations.date(revision),
+            PolicyChange::RevokedUserSet(name, revoked) => {
+                self.set_revoked_user(name, revoked.map(|revoked| *revoked))
+            }
             PolicyChange::PasswordResetSet(name, Some(revision)) => {
                 self.password_resets.insert(name, revision);
             }
             PolicyChange::PasswordResetSet(name, None) => _ = self.password_resets.remove(&name),
+            PolicyChange::TenantSet(mut tenant) => {
+                if let Some(previous) = self.tenants.get(tenant.id) {
+                    tenant.access = previous.access;
+                }
+                self.tenants.insert(*tenant);
+            }
+            PolicyChange::TenantRemoved(tenant) => {
+                self.revocations.forget(tenant);
+                self.tenants.remove(tenant);
+            }
         }
+    }
+
+    fn deny_by_default(&mut self, tenant: TenantId) {
+        self.update_settings(tenant, |settings| settings.denies_by_default = true);
     }
 }

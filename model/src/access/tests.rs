@@ -1,5 +1,6 @@
 //! Tests of rule evaluation.
 
+use crate::ids::TenantId;
 use proptest::prelude::*;
 use proptest::sample::select;
 
@@ -604,7 +605,7 @@ proptest! {
         let principal = certified("x");
         let client = client(Some(&principal), "x");
         let permissions = policy.permissions(client);
-        let mut sorted: Vec<&StoredRule> = policy.rules().collect();
+        let mut sorted: Vec<&StoredRule> = policy.rules_of(TenantId::DEFAULT).collect();
         sorted.sort_by_key(|stored| (stored.priority, stored.source, stored.id));
         for name in all_topics() {
             for (action, decision) in [

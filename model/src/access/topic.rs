@@ -1,5 +1,6 @@
 //! The topics to which an ACL rule applies, and how they relate to a topic or a filter.
 
+use crate::tenant;
 use std::fmt;
 
 use compact_str::CompactString;
@@ -57,6 +58,7 @@ pub(super) struct Placeholders<'a> {
 impl TopicSet {
     /// Exact if `request` is a topic. For a filter, it can be true although no topic is in both.
     pub fn intersects(&self, request: &str) -> bool {
+        let request = tenant::plain(request);
         let relate = |filter: &String| relation(filter.as_bytes(), request.as_bytes());
         let mut required = self.all_of.iter().map(relate);
         let mut excluded = self.none_of.iter().map(relate);

@@ -1,15 +1,16 @@
 //! The users that the cluster stores.
 
+use crate::tenant;
 use std::fmt;
 use std::sync::Arc;
 
 use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::ids::Timestamp;
+use crate::ids::{TenantId, Timestamp};
 use crate::limits::MAX_USER_NAME_BYTES;
 use crate::text::Text;
-use crate::validated_text::validated_text;
+use crate::validated_text::{tenant_name, validated_text};
 
 /// The name of a stored user, or of a principal from a certificate, a JWT or the HTTP backend.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
@@ -60,17 +61,24 @@ impl UserName {
         Ok(name)
     }
 
+    /// The same plain name in `tenant`.
+    #[must_use]
+    pub fn moved_to(&self, tenant: TenantId) -> Self {
+        Self(tenant.qualify(self.plain()).into())
+    }
+
     /// Whether this is the name of a sink or source.
     pub fn is_connector(&self) -> bool {
         Self::names_connector(self.as_str())
     }
 
     pub fn names_connector(name: &str) -> bool {
+        let name = tenant::plain(name);
         name.starts_with(Self::SOURCE_PREFIX) || name.starts_with(Self::SINK_PREFIX)
     }
 
     pub fn is_source(&self) -> bool {
-        self.as_str().starts_with(Self::SOURCE_PREFIX)
+        self.plain().starts_with(Self::SOURCE_PREFIX)
     }
 }
 
@@ -83,7 +91,18 @@ fn check(name: &str) -> Result<(), UserNameError> {
     }
 }
 
-validated_text!(UserName, ArchivedUserName, check, UserNameError);
+fn check_stored(name: &str) -> Result<(), UserNameError> {
+    check(tenant::plain(name))
+}
+
+validated_text!(
+    UserName,
+    ArchivedUserName,
+    check,
+    check_stored,
+    UserNameError
+);
+tenant_name!(UserName, check, qualify, UserNameError);
 
 /// A salted password hash in self-describing text form. The cluster state does not interpret it.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]

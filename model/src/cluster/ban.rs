@@ -1,5 +1,6 @@
 //! Bans, which stop an MQTT client ID, user name or range of IP addresses from connecting.
 
+use crate::text::{self, TextError};
 use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
@@ -7,17 +8,21 @@ use std::str::FromStr;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::Cidr;
-use crate::ids::Timestamp;
+use crate::ids::{TenantId, Timestamp};
 use crate::limits::MAX_BAN_TEXT_BYTES;
 use crate::session::client_id::{ClientId, ClientIdError};
+use crate::tenant;
 
 /// What a ban applies to. Parsed from and displayed as `client:ID`, `user:NAME`, `address:IP` or
-/// `address:IP/PREFIX`.
+/// `address:IP/PREFIX`, without its tenant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub enum BanSubject {
     Client(ClientId),
     User(String),
+    /// Applies to all tenants.
     Address(Cidr),
+    /// Applies to one tenant, which is not the default one.
+    AddressIn(Box<(TenantId, Cidr)>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -41,6 +46,8 @@ pub enum BanSubjectError {
     Client(#[from] ClientIdError),
     #[error("the user name must not be empty")]
     EmptyUser,
+    #[error(transparent)]
+    User(#[from] TextError),
     #[error("{text:?} is not a valid IP address or range, such as 10.0.0.0/8")]
     InvalidAddress { text: String },
 }
@@ -50,7 +57,7 @@ impl fmt::Display for BanSubject {
         let kind = match self {
             Self::Client(_) => "client",
             Self::User(_) => "user",
-            Self::Address(_) => "address",
+            Self::Address(_) | Self::AddressIn(_) => "address",
         };
         write!(f, "{kind}:{}", self.text())
     }
@@ -60,41 +67,76 @@ impl FromStr for BanSubject {
     type Err = BanSubjectError;
 
     fn from_str(text: &str) -> Result<Self, BanSubjectError> {
-        match text.split_once(':') {
-            Some(("client", id)) => Ok(Self::Client(ClientId::new(id)?)),
-            Some(("user", "")) => Err(BanSubjectError::EmptyUser),
-            Some(("user", name)) => Ok(Self::User(name.to_owned())),
-            Some(("address", text)) => {
-                let range = text.parse::<Cidr>();
-                let text = text.to_owned();
-                let range = range.map_err(|_| BanSubjectError::InvalidAddress { text })?;
-                Ok(Self::Address(range))
-            }
-            _ => Err(BanSubjectError::UnknownKind),
-        }
+        Self::in_tenant(TenantId::DEFAULT, text)
     }
 }
 
 impl BanSubject {
-    /// The client ID, user name or address, without the `kind:` prefix.
-    pub fn text(&self) -> Cow<'_, str> {
-        match self {
-            Self::Client(client) => Cow::Borrowed(client.as_str()),
-            Self::User(name) => Cow::Borrowed(name.as_str()),
-            Self::Address(range) => match range.single_address() {
-                Some(address) => Cow::Owned(address.to_string()),
-                None => Cow::Owned(range.to_string()),
-            },
+    pub fn in_tenant(tenant: TenantId, text: &str) -> Result<Self, BanSubjectError> {
+        match text.split_once(':') {
+            Some(("client", id)) => Ok(Self::Client(ClientId::in_tenant(tenant, id)?)),
+            Some(("user", "")) => Err(BanSubjectError::EmptyUser),
+            Some(("user", name)) => {
+                text::check_plain(name)?;
+                Ok(Self::User(tenant.qualify(name).into_owned()))
+            }
+            Some(("address", text)) => {
+                let range = text.parse::<Cidr>();
+                let text = text.to_owned();
+                let range = range.map_err(|_| BanSubjectError::InvalidAddress { text })?;
+                Ok(Self::address(tenant, range))
+            }
+            _ => Err(BanSubjectError::UnknownKind),
         }
     }
 
-    /// A stable number for the variant, used in the hash with which nodes compare their state.
-    pub(crate) fn tag(&self) -> u64 {
+    pub fn address(tenant: TenantId, range: Cidr) -> Self {
+        if tenant.is_default() {
+            Self::Address(range)
+        } else {
+            Self::AddressIn(Box::new((tenant, range)))
+        }
+    }
+
+    pub fn tenant(&self) -> TenantId {
         match self {
+            Self::Client(client) => client.tenant(),
+            Self::User(name) => TenantId::of(name),
+            Self::Address(_) => TenantId::DEFAULT,
+            Self::AddressIn(both) => both.0,
+        }
+    }
+
+    pub fn range(&self) -> Option<Cidr> {
+        match self {
+            Self::Client(_) | Self::User(_) => None,
+            Self::Address(range) => Some(*range),
+            Self::AddressIn(both) => Some(both.1),
+        }
+    }
+
+    /// The plain client ID, user name or address, without the `kind:` prefix.
+    pub fn text(&self) -> Cow<'_, str> {
+        let describe = |range: Cidr| match range.single_address() {
+            Some(address) => Cow::Owned(address.to_string()),
+            None => Cow::Owned(range.to_string()),
+        };
+        match self {
+            Self::Client(client) => Cow::Borrowed(client.plain()),
+            Self::User(name) => Cow::Borrowed(tenant::plain(name)),
+            Self::Address(range) => describe(*range),
+            Self::AddressIn(both) => describe(both.1),
+        }
+    }
+
+    /// A stable number for the variant and the tenant, used in the hash with which nodes compare their state.
+    pub(crate) fn tag(&self) -> u64 {
+        let kind = match self {
             Self::Client(_) => 0,
             Self::User(_) => 1,
-            Self::Address(_) => 2,
-        }
+            Self::Address(_) | Self::AddressIn(_) => 2,
+        };
+        u64::from(self.tenant().get()) << 8 | kind
     }
 
     /// Whether the subject may be stored.
@@ -102,9 +144,10 @@ impl BanSubject {
         match self {
             // Client IDs have their own limit of 65,535 bytes.
             Self::Client(_) => true,
-            Self::User(name) => name.len() <= MAX_BAN_TEXT_BYTES,
+            Self::User(name) => tenant::plain(name).len() <= MAX_BAN_TEXT_BYTES,
             // An operator could not name any other form in order to lift the ban.
             Self::Address(range) => range.is_canonical(),
+            Self::AddressIn(both) => !both.0.is_default() && both.1.is_canonical(),
         }
     }
 }
@@ -145,7 +188,9 @@ mod tests {
             ("2001:db9::", 0),
             ("::1", 1),
         ] {
-            let count = view.bans_on_address(address.parse().unwrap()).count();
+            let count = view
+                .bans_on_address(TenantId::DEFAULT, address.parse().unwrap())
+                .count();
             assert_eq!(count, expected, "{address}");
         }
     }

@@ -6,7 +6,7 @@ use std::ops::{Add, AddAssign, SubAssign};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::UserName;
-use crate::ids::{Offset, Revision, Timestamp};
+use crate::ids::{Offset, Revision, TenantId, Timestamp};
 use crate::session::reader_id::ReaderId;
 
 /// Asks for the exact backlogs of some sessions and groups.
@@ -85,6 +85,8 @@ pub struct ShardSurvey {
 pub enum Holder {
     Principal(UserName),
     Anonymous(ReaderId),
+    /// All sessions and groups of a tenant other than the default one.
+    Tenant(TenantId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -169,7 +171,12 @@ impl BacklogSpan {
 
 impl Holder {
     pub fn of(consumer: &ReaderId, user: Option<&UserName>) -> Self {
+        let tenant = match consumer {
+            ReaderId::Session(client) => client.tenant(),
+            ReaderId::Group(filter) => filter.tenant(),
+        };
         match user {
+            _ if !tenant.is_default() => Self::Tenant(tenant),
             Some(user) => Self::Principal(user.clone()),
             None => Self::Anonymous(consumer.clone()),
         }
@@ -178,7 +185,7 @@ impl Holder {
     pub const fn user(&self) -> Option<&UserName> {
         match self {
             Self::Principal(user) => Some(user),
-            Self::Anonymous(_) => None,
+            Self::Anonymous(_) | Self::Tenant(_) => None,
         }
     }
 }

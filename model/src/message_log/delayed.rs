@@ -2,7 +2,7 @@
 
 use super::Record;
 use crate::access::{HoldReason, Policy, UserName, WillAuthor};
-use crate::ids::Timestamp;
+use crate::ids::{TenantId, Timestamp};
 use crate::session::client_id::ClientId;
 use crate::state::view::ClusterView;
 
@@ -12,15 +12,19 @@ impl Record<'_> {
         let delay = self.delay?;
         let principal = self.author.principal;
         Some(WillAuthor {
-            user: principal.and_then(|name| UserName::new(name).ok()),
+            user: principal.and_then(|name| UserName::stored(name).ok()),
             address: delay.address,
             is_stored_user: delay.is_stored_user,
             is_granted: delay.is_granted,
         })
     }
 
-    /// Why `policy` holds this delayed message back. It holds none from the admin API.
+    /// Why `policy` holds this delayed message back. One from the admin API has no author, and is
+    /// held back only while its tenant is not active.
     pub fn hold_reason(&self, topic: &str, policy: &Policy) -> Option<HoldReason> {
+        if !policy.tenants().is_active(TenantId::of(topic)) {
+            return Some(HoldReason::TenantSuspended);
+        }
         let author = self.delayed_author()?;
         let request = (topic, self.qos, self.retain);
         policy.hold_reason(&author, self.author.client_id?, self.delay?.stamp, request)
@@ -33,10 +37,12 @@ impl Record<'_> {
         view: &ClusterView,
         now: Timestamp,
     ) -> Option<HoldReason> {
+        if let Some(reason) = self.hold_reason(topic, view.policy()) {
+            return Some(reason);
+        }
         let author = self.delayed_author()?;
-        let client = ClientId::new(self.author.client_id?).ok()?;
+        let client = ClientId::stored(self.author.client_id?).ok()?;
         let is_banned = view.is_banned(&client, author.user.as_ref(), author.address, now);
-        let reason = self.hold_reason(topic, view.policy());
-        reason.or(is_banned.then_some(HoldReason::Banned))
+        is_banned.then_some(HoldReason::Banned)
     }
 }

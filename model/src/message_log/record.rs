@@ -9,6 +9,7 @@
 //!
 //! The five fields after the flags are present only if flagged.
 
+use crate::ids::TenantId;
 use std::net::IpAddr;
 
 use crate::access::AccessStamp;
@@ -90,6 +91,20 @@ impl Author<'_> {
             ..self
         };
         principal.principal_key()
+    }
+
+    /// Identifies who is charged for a delayed message on the stored `topic`.
+    pub fn delayed_key(self, topic: &str) -> u64 {
+        let tenant = TenantId::of(topic).holder_key();
+        tenant.unwrap_or_else(|| self.principal_key())
+    }
+
+    /// Like [`Self::holder_key`], for a message on the stored `topic` in an object of `owner`. In
+    /// a sink over all tenants, each tenant is one holder.
+    pub fn holder_key_in(self, owner: TenantId, topic: &str) -> u64 {
+        let tenant = TenantId::of(topic);
+        let foreign = tenant.holder_key().filter(|_| tenant != owner);
+        foreign.unwrap_or_else(|| self.holder_key())
     }
 
     /// Identifies the client within its holder.

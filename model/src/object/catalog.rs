@@ -1,5 +1,6 @@
 //! The objects in the view, and the commands that change them.
 
+use crate::quota::TenantObjects;
 use std::sync::{Arc, OnceLock};
 
 use imbl::{OrdMap, OrdSet};
@@ -18,7 +19,7 @@ use super::placement::{Relocation, Relocations};
 use super::publisher::{ObjectUsage, Part};
 use super::sink::Edition;
 use crate::digest::RowHasher;
-use crate::ids::{Digest, NodeId, ObjectId, Revision, Timestamp};
+use crate::ids::{Digest, NodeId, ObjectId, Revision, TenantId, Timestamp};
 use crate::session::event::selects_disconnects;
 use crate::stable_hash::ClientHash;
 use crate::table::{Row, Schema, SingleRow, Table};
@@ -47,6 +48,8 @@ pub struct Catalog {
     pub(crate) schemas: SchemaRegistry,
     pub(crate) last_id: SingleRow<ObjectId>,
     by_name: OrdMap<(ObjectKind, ObjectName), ObjectId>,
+    /// Only the tenants that have an object.
+    by_tenant: OrdMap<TenantId, TenantObjects>,
     connectors: OrdSet<ObjectId>,
     /// By object and number.
     partitions: OrdMap<(ObjectId, u8), Partition>,
@@ -209,6 +212,13 @@ pub enum CatalogRejection {
          {MAX_TOTAL_SCHEMA_BYTES} bytes together, counting each version in use"
     )]
     SchemaLimit,
+    #[error(
+        "the tenant has used its share of the cluster's objects, sinks and sources, or schemas; \
+         delete some"
+    )]
+    TenantShare,
+    #[error("whether a sink spans all tenants cannot be changed; create another sink")]
+    FixedSpan,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -397,6 +407,29 @@ impl Catalog {
         self.connectors.iter().filter_map(|id| self.get(*id))
     }
 
+    pub fn usage_of(&self, tenant: TenantId) -> TenantObjects {
+        self.by_tenant.get(&tenant).copied().unwrap_or_default()
+    }
+
+    /// The tenants that have an object.
+    pub(crate) fn owners(&self) -> impl Iterator<Item = TenantId> {
+        self.by_tenant.keys().copied()
+    }
+
+    /// Takes the object with this ID, if there is one, out of its tenant's usage.
+    fn refund(&mut self, id: ObjectId) {
+        let Some(object) = self.objects.get(&id) else {
+            return;
+        };
+        let tenant = object.name.tenant();
+        let usage = self.by_tenant.entry(tenant).or_default();
+        usage.count -= 1;
+        usage.reserved_bytes -= u128::from(object.spec.reserved_bytes());
+        if usage.count == 0 {
+            self.by_tenant.remove(&tenant);
+        }
+    }
+
     /// The stream that a sink reads.
     pub fn stream_of(&self, sink: &ObjectSpec) -> Option<&Object> {
         self.find(ObjectKind::Stream, sink.input_stream()?)
@@ -481,7 +514,7 @@ impl Catalog {
     }
 
     fn index_topics(&self) -> FilterIndex<Vec<ObjectId>> {
-        // Only operators choose these filters, so the seed need not be secret.
+        // Only administrators choose these filters, so the seed is not secret.
         let mut index = FilterIndex::new(0);
         for object in self.iter() {
             for topic in object.spec.captured_topics() {
@@ -505,10 +538,11 @@ impl Catalog {
         match command {
             CatalogCommand::Create { name, spec, .. } => {
                 spec.check()?;
+                spec.check_owner(name.tenant())?;
                 if self.find(spec.kind(), &name).is_some() {
                     return Err(CatalogRejection::Exists(spec.kind(), name));
                 }
-                self.check_room(&spec)?;
+                self.check_room(name.tenant(), &spec)?;
                 self.check_schemas(spec.used_schemas())?;
                 if let Some(name) = spec.input_stream() {
                     let stream = self.find(ObjectKind::Stream, name);
@@ -544,6 +578,10 @@ impl Catalog {
                 if spec.input_stream() != expected.input_stream() {
                     return Err(CatalogRejection::FixedStream);
                 }
+                if spec.spans_tenants() != expected.spans_tenants() {
+                    return Err(CatalogRejection::FixedSpan);
+                }
+                spec.check_owner(object.name.tenant())?;
                 // The command may predate the pruning of an edition, whose schemas can be gone.
                 spec.prune_editions(|edition| {
                     let was_earlier = |old: &Edition| old.number == edition.number;
@@ -555,7 +593,7 @@ impl Catalog {
                 let object = Object { spec, ..object };
                 let count = object.spec.partitions();
                 if count != expected.partitions() {
-                    self.check_room(&object.spec)?;
+                    self.check_room(object.name.tenant(), &object.spec)?;
                     if partitioning.len() + usize::from(count.get()) > MAX_NUMBERS {
                         return Err(CatalogRejection::TooManyPartitions);
                     }
@@ -591,6 +629,10 @@ impl Catalog {
                 }
                 if !self.schemas.has_room_for(descriptor_set.len()) {
                     return Err(CatalogRejection::SchemaLimit);
+                }
+                let tenant = id.name.tenant();
+                if !self.schemas.has_room_in(tenant, descriptor_set.len()) {
+                    return Err(CatalogRejection::TenantShare);
                 }
                 Ok(CatalogChange::SchemaAdded(Box::new(PayloadSchema {
                     id,
@@ -649,12 +691,24 @@ impl Catalog {
     }
 
     /// Fails unless the partitions of `spec` can be added.
-    fn check_room(&self, spec: &ObjectSpec) -> Result<(), CatalogRejection> {
+    fn check_room(&self, tenant: TenantId, spec: &ObjectSpec) -> Result<(), CatalogRejection> {
         let added = usize::from(spec.partitions().get());
-        let lacks_workers = spec.connector().is_some()
-            && self.connector_partitions().count() + added > MAX_CONNECTORS;
+        let is_connector = spec.connector().is_some();
+        let workers = self.connector_partitions().count();
+        let lacks_workers = is_connector && workers + added > MAX_CONNECTORS;
         if self.partitions.len() + added > MAX_OBJECTS || lacks_workers {
             return Err(CatalogRejection::TooMany);
+        }
+        if tenant.is_default() {
+            return Ok(());
+        }
+        let is_own = |partition: &&Partition| partition.object.name.tenant() == tenant;
+        let own = self.all_partitions().filter(is_own).count();
+        let own_workers = self.connector_partitions().filter(is_own).count();
+        let has_rows = tenant.has_room_for(added, own, self.partitions.len(), MAX_OBJECTS);
+        let has_workers = tenant.has_room_for(added, own_workers, workers, MAX_CONNECTORS);
+        if !has_rows || (is_connector && !has_workers) {
+            return Err(CatalogRejection::TenantShare);
         }
         Ok(())
     }
@@ -791,12 +845,17 @@ impl Catalog {
                     self.capturing_disconnects.remove(&object.id);
                 }
                 let id = object.id;
+                self.refund(id);
+                let usage = self.by_tenant.entry(object.name.tenant()).or_default();
+                usage.count += 1;
+                usage.reserved_bytes += u128::from(object.spec.reserved_bytes());
                 self.objects.insert(id, object);
                 self.prune_schemas();
                 self.derive_partitions(id);
                 self.by_topic = Arc::default();
             }
             CatalogChange::ObjectRemoved(id) => {
+                self.refund(id);
                 if let Some(object) = self.objects.remove(&id) {
                     self.by_name.remove(&(object.spec.kind(), object.name));
                 }
@@ -993,5 +1052,96 @@ impl Row for ObjectId {
 
     fn hash(&self, hasher: &mut RowHasher) {
         hasher.write_u64(self.get());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::object::{StreamInput, StreamStart};
+    use crate::topic::filter::TopicFilter;
+
+    const ACME: TenantId = TenantId::new(1);
+    const OTHER: TenantId = TenantId::new(2);
+
+    fn spec(kind: ObjectKind, tenant: TenantId, topic: &str) -> ObjectSpec {
+        ObjectSpec::new(kind, vec![TopicFilter::in_tenant(tenant, topic).unwrap()])
+    }
+
+    fn spanning(kind: ObjectKind) -> ObjectSpec {
+        let mut spec = spec(kind, TenantId::DEFAULT, "a/#");
+        spec.topics.push(spec.topics[0].for_all_tenants().unwrap());
+        spec
+    }
+
+    fn create(
+        catalog: &mut Catalog,
+        tenant: TenantId,
+        name: &str,
+        spec: ObjectSpec,
+    ) -> Result<(), CatalogRejection> {
+        let command = CatalogCommand::Create {
+            name: ObjectName::in_tenant(tenant, name).unwrap(),
+            spec,
+            secrets: Options::default(),
+        };
+        catalog.execute(command, Timestamp::new(0))
+    }
+
+    #[test]
+    fn object_names_nothing_of_another_tenant() {
+        let catalog = &mut Catalog::default();
+        create(catalog, OTHER, "s", spec(ObjectKind::Stream, OTHER, "#")).unwrap();
+        let mut reader = spec(ObjectKind::Sink, ACME, "#");
+        reader.sink_mut().unwrap().input = Some(StreamInput {
+            stream: ObjectName::in_tenant(OTHER, "s").unwrap(),
+            start: StreamStart::Latest,
+            rewinds: 0,
+        });
+        for foreign in [
+            spec(ObjectKind::Stream, OTHER, "#"),
+            spec(ObjectKind::Queue, TenantId::DEFAULT, "#"),
+            reader,
+        ] {
+            let result = create(catalog, ACME, "s", foreign);
+            assert_eq!(result, Err(InvalidSpec::OtherTenant.into()));
+        }
+        create(catalog, ACME, "s", spec(ObjectKind::Stream, ACME, "#")).unwrap();
+        let upstream = spec(ObjectKind::Source, TenantId::DEFAULT, "#");
+        create(catalog, ACME, "s", upstream).unwrap();
+    }
+
+    #[test]
+    fn only_a_sink_of_the_default_tenant_spans_tenants() {
+        let catalog = &mut Catalog::default();
+        let stream = create(
+            catalog,
+            TenantId::DEFAULT,
+            "s",
+            spanning(ObjectKind::Stream),
+        );
+        assert_eq!(stream, Err(InvalidSpec::Span.into()));
+        assert!(create(catalog, ACME, "s", spanning(ObjectKind::Sink)).is_err());
+        create(catalog, TenantId::DEFAULT, "s", spanning(ObjectKind::Sink)).unwrap();
+
+        let mut matching = Vec::new();
+        for tenant in [TenantId::DEFAULT, ACME] {
+            catalog.find_matching(&tenant.qualify_topic("a/b"), &mut matching);
+            assert_eq!(matching.len(), 1);
+        }
+        let sink = &catalog.get(matching[0]).unwrap().spec;
+        assert_eq!(sink.plain_topics(), ["a/#"]);
+    }
+
+    #[test]
+    fn tenant_leaves_half_of_the_connectors_to_others() {
+        let catalog = &mut Catalog::default();
+        let sink = |tenant| spec(ObjectKind::Sink, tenant, "t");
+        for number in 0..MAX_CONNECTORS / 2 {
+            create(catalog, ACME, &number.to_string(), sink(ACME)).unwrap();
+        }
+        let result = create(catalog, ACME, "more", sink(ACME));
+        assert_eq!(result, Err(CatalogRejection::TenantShare));
+        create(catalog, OTHER, "more", sink(OTHER)).unwrap();
     }
 }

@@ -13,16 +13,18 @@ use super::payload_schema::SchemaId;
 use super::sink::{Edition, MAX_EDITIONS, SinkSpec, StreamInput};
 use super::v3;
 use crate::digest::RowHasher;
-use crate::ids::{ObjectId, Timestamp};
+use crate::ids::{ObjectId, TenantId, Timestamp};
+use crate::tenant;
 use crate::text::Text;
 use crate::topic::filter::TopicFilter;
 use crate::topic::reserved::{OBJECT_KEY_PREFIX, reserved_prefix};
-use crate::validated_text::validated_text;
+use crate::topic::shape::{MAX_SHALLOW_LEVELS, Shape};
+use crate::validated_text::{tenant_name, validated_text};
 
 const MAX_NAME_BYTES: usize = 128;
 const MAX_TOPICS: usize = 64;
 const MAX_TOPIC_BYTES: usize = 4_096;
-const MIN_SIZE_LIMIT: u64 = 1_000;
+pub const MIN_SIZE_LIMIT: u64 = 1_000;
 const MIN_ACK_TIMEOUT_MS: u64 = 100;
 /// With more, a job can wait for a slow consumer while another is idle.
 const DEFAULT_PREFETCH: NonZeroU16 = NonZeroU16::MIN;
@@ -47,7 +49,18 @@ fn check_name(name: &str) -> Result<(), InvalidName> {
     }
 }
 
-validated_text!(ObjectName, ArchivedObjectName, check_name, InvalidName);
+fn check_stored_name(name: &str) -> Result<(), InvalidName> {
+    check_name(tenant::plain(name))
+}
+
+validated_text!(
+    ObjectName,
+    ArchivedObjectName,
+    check_name,
+    check_stored_name,
+    InvalidName
+);
+tenant_name!(ObjectName, check_name, qualify, InvalidName);
 
 /// Each kind has its own names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
@@ -70,7 +83,8 @@ pub struct Object {
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ObjectSpec {
     /// The object captures each message that matches any of these, once. A source captures none:
-    /// these are its subscriptions on the other broker, and its limits apply to dead letters.
+    /// these are its subscriptions on the other broker, and its limits apply to dead letters. Those
+    /// of all other kinds are qualified with the object's tenant.
     pub topics: Vec<TopicFilter>,
     /// Limits the topics and records of its messages. From cluster version 4 on, its dead letters
     /// may take as much again.
@@ -158,6 +172,15 @@ pub enum InvalidSpec {
     Partitions,
     #[error("a sink that reads a stream has one partition, like the stream; let it capture topics")]
     PartitionedInput,
+    #[error("an object can name only the topics, streams and schemas of its own tenant")]
+    OtherTenant,
+    #[error("only a sink of the default tenant that reads no stream can span all tenants")]
+    Span,
+    #[error(
+        "`{0}` is too costly to match; use at most {MAX_SHALLOW_LEVELS} levels, or end it with `#` \
+         earlier"
+    )]
+    ComplexTopic(TopicFilter),
 }
 
 impl fmt::Display for ObjectKind {
@@ -431,6 +454,14 @@ impl ObjectSpec {
         one == other
     }
 
+    /// What the object counts towards its tenant's quota: its size limit for its messages, and
+    /// again for its dead letters.
+    pub fn reserved_bytes(&self) -> u64 {
+        let has_dead_letters = self.kind() != ObjectKind::Stream;
+        let parts = u64::from(self.captures_messages()) + u64::from(has_dead_letters);
+        self.max_bytes.saturating_mul(parts)
+    }
+
     pub fn alarm_age_ms(&self) -> Option<u64> {
         match &self.mode {
             Mode::Sink(sink) => sink.connector.alarm_age_ms,
@@ -446,9 +477,55 @@ impl ObjectSpec {
         &self.topics
     }
 
+    /// Whether this is a sink that captures its topics in every tenant. That never changes.
+    pub fn spans_tenants(&self) -> bool {
+        self.topics.iter().any(is_for_all_tenants)
+    }
+
+    /// The topics as an operator has written them.
+    pub fn plain_topics(&self) -> Vec<String> {
+        plain_filters(&self.topics)
+    }
+
+    /// Fails unless an object of `owner` may have these settings.
+    pub fn check_owner(&self, owner: TenantId) -> Result<(), InvalidSpec> {
+        let may_span =
+            owner.is_default() && self.kind() == ObjectKind::Sink && self.input().is_none();
+        let topic_owner = if self.kind() == ObjectKind::Source {
+            TenantId::DEFAULT
+        } else {
+            owner
+        };
+        let earlier = self.earlier_editions().iter();
+        let earlier = earlier.flat_map(|edition| &edition.topics);
+        for topic in self.topics.iter().chain(earlier) {
+            if is_for_all_tenants(topic) && !(may_span && self.spans_tenants()) {
+                return Err(InvalidSpec::Span);
+            }
+            if topic.tenant() != topic_owner {
+                return Err(InvalidSpec::OtherTenant);
+            }
+        }
+        let schemas = self.used_schemas().map(|schema| &schema.name);
+        let mut names = schemas.chain(self.input_stream());
+        if names.any(|name| name.tenant() != owner) {
+            return Err(InvalidSpec::OtherTenant);
+        }
+        // All objects share one index, in which each complex shape slows every publish.
+        for topic in self.captured_topics() {
+            if !owner.is_default() && Shape::of(topic.pattern()).is_complex() {
+                return Err(InvalidSpec::ComplexTopic(topic.clone()));
+            }
+        }
+        Ok(())
+    }
+
     pub fn check(&self) -> Result<(), InvalidSpec> {
         let lacks_topics = self.topics.is_empty() && self.captures_messages();
-        if lacks_topics || self.topics.len() > MAX_TOPICS || self.topic_bytes() > MAX_TOPIC_BYTES {
+        let written = self.plain_topics();
+        let written_bytes: usize = written.iter().map(String::len).sum();
+        let has_too_many = written.len() > MAX_TOPICS || self.topics.len() > 2 * written.len();
+        if lacks_topics || has_too_many || written_bytes > MAX_TOPIC_BYTES {
             return Err(InvalidSpec::Topics);
         }
         for topic in self.captured_topics() {
@@ -522,6 +599,16 @@ impl ObjectSpec {
             hasher.write_option(self.prefetch().map(|prefetch| u64::from(prefetch.get())));
         }
     }
+}
+
+fn is_for_all_tenants(filter: &TopicFilter) -> bool {
+    tenant::is_qualified(filter.pattern()) && filter.tenant().is_default()
+}
+
+/// A sink over all tenants stores each filter twice, and this returns it once.
+pub(super) fn plain_filters(stored: &[TopicFilter]) -> Vec<String> {
+    let written = stored.iter().filter(|filter| !is_for_all_tenants(filter));
+    written.map(|filter| filter.plain().into_owned()).collect()
 }
 
 const fn check_age(age_ms: Option<u64>) -> Result<(), InvalidSpec> {

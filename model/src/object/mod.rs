@@ -37,8 +37,8 @@ pub use catalog::{
 };
 pub use connector::{ConnectorSpec, ConnectorState, MAX_CONNECTOR_BYTES, Options};
 pub use definition::{
-    ConsumerSettings, DeliveryPolicy, InvalidName, InvalidSpec, Mode, Object, ObjectKind,
-    ObjectName, ObjectSpec, Overflow, QueueSpec,
+    ConsumerSettings, DeliveryPolicy, InvalidName, InvalidSpec, MIN_SIZE_LIMIT, Mode, Object,
+    ObjectKind, ObjectName, ObjectSpec, Overflow, QueueSpec,
 };
 pub use partition::{
     MAX_PARTITIONS, ObjectShard, Partition, PartitionOffset, Partitioning, Phase, fair_limit,

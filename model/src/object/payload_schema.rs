@@ -11,7 +11,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::definition::ObjectName;
 use crate::digest::RowHasher;
-use crate::ids::Timestamp;
+use crate::ids::{TenantId, Timestamp};
 use crate::table::{Schema, Table};
 
 pub const MAX_SCHEMA_BYTES: usize = 256 * 1024;
@@ -60,7 +60,7 @@ impl SchemaId {
 
 impl fmt::Display for SchemaId {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{} version {}", self.name, self.version)
+        write!(formatter, "{} version {}", self.name.plain(), self.version)
     }
 }
 
@@ -83,6 +83,12 @@ impl SchemaRegistry {
         self.rows.iter().map(|(_, schema)| schema.as_ref())
     }
 
+    /// Like [`Self::iter`].
+    pub fn of_tenant(&self, tenant: TenantId) -> impl Iterator<Item = &PayloadSchema> {
+        let all = self.iter();
+        all.filter(move |schema| schema.id.name.tenant() == tenant)
+    }
+
     pub fn is_latest(&self, id: &SchemaId) -> bool {
         self.latest(&id.name).is_some_and(|latest| latest.id == *id)
     }
@@ -92,6 +98,23 @@ impl SchemaRegistry {
         bytes <= MAX_SCHEMA_BYTES
             && self.rows.len() < MAX_SCHEMAS
             && total + bytes <= MAX_TOTAL_SCHEMA_BYTES
+    }
+
+    /// Whether one more version would stay within the share of `tenant`.
+    pub(super) fn has_room_in(&self, tenant: TenantId, bytes: usize) -> bool {
+        let size = |schema: &PayloadSchema| schema.descriptor_set.len();
+        let total_bytes: usize = self.iter().map(size).sum();
+        let own_bytes: usize = self.of_tenant(tenant).map(size).sum();
+        let own = self.of_tenant(tenant).count();
+        tenant.has_room(own, self.rows.len(), MAX_SCHEMAS)
+            && tenant.has_room_for(bytes, own_bytes, total_bytes, MAX_TOTAL_SCHEMA_BYTES)
+    }
+
+    /// The registry as it would be with `schema`, for planning changes that depend on it.
+    #[must_use]
+    pub fn with(mut self, schema: PayloadSchema) -> Self {
+        self.insert(schema);
+        self
     }
 
     pub(crate) fn insert(&mut self, schema: PayloadSchema) {

@@ -5,7 +5,7 @@ use std::num::NonZeroU8;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::connector::{ConnectorSpec, MAX_CONNECTOR_BYTES, Options};
-use super::definition::ObjectName;
+use super::definition::{ObjectName, plain_filters};
 use super::partition::PartitionOffset;
 use super::payload_schema::SchemaId;
 use super::syntax::StreamStart;
@@ -115,6 +115,11 @@ impl StreamInput {
 }
 
 impl Edition {
+    /// The topics as an operator has written them.
+    pub fn plain_topics(&self) -> Vec<String> {
+        plain_filters(&self.topics)
+    }
+
     pub fn end_in(&self, partition: u8) -> Option<Offset> {
         let end = self.ends.iter().find(|end| end.number == partition)?;
         Some(end.offset)

@@ -16,7 +16,8 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::definition::{InvalidName, ObjectKind, ObjectName};
-use crate::ids::{StreamOffset, Timestamp};
+use crate::ids::{StreamOffset, TenantId, Timestamp};
+use crate::tenant;
 use crate::topic::filter::TopicFilter;
 use crate::topic::reserved::{DELAYED_PREFIX, QUEUE_PREFIX, STREAM_PREFIX, object_topic};
 
@@ -99,8 +100,8 @@ pub enum SyntaxError {
 }
 
 impl ObjectFilter {
-    /// `filter` is a result of [`stored_filter`].
-    pub fn parse(filter: &str) -> Result<Self, SyntaxError> {
+    /// `filter` is a result of [`stored_filter`], for a client of `tenant`.
+    pub fn parse(tenant: TenantId, filter: &str) -> Result<Self, SyntaxError> {
         if let Some(rest) = filter.strip_prefix(QUEUE_PREFIX) {
             let (level, topics) = split_optional(rest, '/');
             let (name, delivery_topic) = match level.strip_suffix(SHARE_MARK) {
@@ -109,9 +110,9 @@ impl ObjectFilter {
             };
             return Ok(Self {
                 kind: ObjectKind::Queue,
-                name: ObjectName::new(name)?,
+                name: ObjectName::in_tenant(tenant, name)?,
                 start: None,
-                topics: plain_filter(topics, SyntaxError::Queue)?,
+                topics: unshared_filter(tenant, topics, SyntaxError::Queue)?,
                 delivery_topic,
             });
         }
@@ -120,9 +121,9 @@ impl ObjectFilter {
         let (name, start) = split_optional(level, '@');
         Ok(Self {
             kind: ObjectKind::Stream,
-            name: ObjectName::new(name)?,
+            name: ObjectName::in_tenant(tenant, name)?,
             start: start.map(str::parse).transpose()?,
-            topics: plain_filter(topics, SyntaxError::Stream)?,
+            topics: unshared_filter(tenant, topics, SyntaxError::Stream)?,
             delivery_topic: DeliveryTopic::Subscribed,
         })
     }
@@ -135,12 +136,13 @@ pub fn stored_filter(subscribed: TopicFilter) -> TopicFilter {
     let Some((name, topics)) = rest.and_then(|rest| rest.split_once('/')) else {
         return subscribed;
     };
+    let topics = tenant::plain(topics);
     // Both forms have the same length and wildcards.
     let stored = TopicFilter::new(format!("{QUEUE_PREFIX}{name}{SHARE_MARK}/{topics}"));
     stored.unwrap_or_else(|error| panic!("the stored form of {subscribed} is invalid: {error}"))
 }
 
-/// The inverse of [`stored_filter`].
+/// The filter as its client has written it: the inverse of [`stored_filter`], without the tenant.
 pub fn subscribed_filter(stored: &TopicFilter) -> Cow<'_, str> {
     if let Some(rest) = stored.as_str().strip_prefix(QUEUE_PREFIX)
         && let Some((level, topics)) = rest.split_once('/')
@@ -148,12 +150,13 @@ pub fn subscribed_filter(stored: &TopicFilter) -> Cow<'_, str> {
     {
         return Cow::Owned(format!("{SHARED_QUEUE_PREFIX}{name}/{topics}"));
     }
-    Cow::Borrowed(stored.as_str())
+    stored.plain()
 }
 
 impl DeliveryTopic {
     /// The result can be too long for MQTT.
     pub fn apply<'a>(self, filter: &'a TopicFilter, original: &'a str) -> Cow<'a, str> {
+        let original = tenant::plain(original);
         if self == Self::Original {
             return Cow::Borrowed(original);
         }
@@ -192,14 +195,15 @@ fn split_optional(text: &str, separator: char) -> (&str, Option<&str>) {
     }
 }
 
-fn plain_filter(
+fn unshared_filter(
+    tenant: TenantId,
     text: Option<&str>,
     error: SyntaxError,
 ) -> Result<Option<TopicFilter>, SyntaxError> {
     let Some(text) = text else {
         return Ok(None);
     };
-    match TopicFilter::new(text) {
+    match TopicFilter::in_tenant(tenant, text) {
         Ok(filter) if filter.share_group().is_none() => Ok(Some(filter)),
         _ => Err(error),
     }
@@ -256,7 +260,7 @@ mod tests {
     #[test]
     fn stream_filter_has_a_name_a_start_and_topics() {
         let text = "$stream/plant@2027-01-15T08:00:00Z/line/+/#";
-        let filter = ObjectFilter::parse(text).unwrap();
+        let filter = ObjectFilter::parse(TenantId::DEFAULT, text).unwrap();
         assert_eq!(filter.name.as_str(), "plant");
         let time = StreamStart::Time(Timestamp::new(1_800_000_000_000));
         assert_eq!(filter.start, Some(time));
@@ -281,7 +285,7 @@ mod tests {
             assert!(subscribed.overlaps(expected));
             let stored = stored_filter(subscribed);
             assert_eq!(subscribed_filter(&stored), text);
-            let parsed = ObjectFilter::parse(stored.as_str()).unwrap();
+            let parsed = ObjectFilter::parse(TenantId::DEFAULT, stored.as_str()).unwrap();
             assert_eq!(parsed.delivery_topic.apply(&stored, "a/b"), expected);
             let properties = [(ORIGINAL_TOPIC_PROPERTY, "a/b")];
             assert_eq!(published_topic(expected, properties.into_iter()), "a/b");
@@ -307,7 +311,11 @@ mod tests {
             ("$queue/a@share", SyntaxError::Name(InvalidName)),
             ("$queue/a/", SyntaxError::Queue),
         ] {
-            assert_eq!(ObjectFilter::parse(text), Err(error), "{text}");
+            assert_eq!(
+                ObjectFilter::parse(TenantId::DEFAULT, text),
+                Err(error),
+                "{text}"
+            );
         }
     }
 

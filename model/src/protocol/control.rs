@@ -5,7 +5,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::cluster::node_name::NodeName;
 use crate::frame::{self, Format, FrameError};
-use crate::ids::{NodeId, Revision, Timestamp};
+use crate::ids::{NodeId, Revision, TenantId, Timestamp};
 
 pub use crate::session::report::{ClientReports, ClientSelector, SessionBacklog, SessionReport};
 
@@ -32,7 +32,8 @@ pub enum ControlRequest {
     Watermark { known: Revision },
     /// To any core: issue new credentials if those in `held` need renewal.
     RenewCertificate { held: Box<HeldCredentials> },
-    /// To any core: list clients and their owning nodes, starting at the client ID `from`.
+    /// To any core: list clients and their owning nodes, starting at the stored client ID `from`,
+    /// and only in its tenant. A `limit` of 1 asks for that very client, and for no total.
     Clients {
         selector: Box<ClientSelector>,
         from: String,
@@ -50,6 +51,8 @@ pub enum ControlRequest {
     },
     /// To any core: list the persistent sessions with the largest backlogs.
     SessionsByBacklog { limit: u32 },
+    /// To any core: list a tenant's persistent sessions. The two above are for the default tenant.
+    TenantSessions(Box<SessionQuery>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -71,6 +74,21 @@ pub enum ControlResponse {
     LedShards(Vec<ShardLeaderReport>),
     Time(ClockReport),
     Sessions(SessionReports),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct SessionQuery {
+    pub tenant: TenantId,
+    pub order: SessionOrder,
+    pub limit: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum SessionOrder {
+    /// The sessions that contain `search`, in name order, starting at the plain name `from`.
+    ByName { search: String, from: String },
+    /// Largest backlog first.
+    ByBacklog,
 }
 
 /// A core's clocks, read at one instant.
@@ -95,7 +113,7 @@ pub struct ShardLeaderReport {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SessionReports {
     pub sessions: Vec<SessionReport>,
-    /// The number of selected sessions in the cluster, not only on this page.
+    /// The number of selected sessions in the tenant, not only on this page.
     pub total: u64,
 }
 
@@ -190,11 +208,39 @@ pub enum ControlRefusal {
 }
 
 impl ControlRequest {
+    /// For the default tenant, returns a request that release 0.3 understands.
+    pub fn sessions(tenant: TenantId, order: SessionOrder, limit: u32) -> Self {
+        if !tenant.is_default() {
+            let query = SessionQuery {
+                tenant,
+                order,
+                limit,
+            };
+            return Self::TenantSessions(Box::new(query));
+        }
+        match order {
+            SessionOrder::ByName { search, from } => Self::Sessions {
+                search,
+                from,
+                limit,
+            },
+            SessionOrder::ByBacklog => Self::SessionsByBacklog { limit },
+        }
+    }
+
     /// Whether the core may visit every client, which takes seconds in a large fleet.
     pub fn is_search(&self) -> bool {
         match self {
-            Self::Clients { selector, .. } => **selector != ClientSelector::default(),
+            Self::Clients {
+                selector,
+                from,
+                limit,
+            } => {
+                let counts_a_tenant = *limit > 1 && crate::tenant::is_qualified(from);
+                counts_a_tenant || **selector != ClientSelector::default()
+            }
             Self::Sessions { search, .. } => !search.is_empty(),
+            Self::TenantSessions(_) => true,
             _ => false,
         }
     }

@@ -1,5 +1,6 @@
 //! Paginated listing of the retained messages.
 
+use crate::ids::TenantId;
 use crate::retained::{Retained, RetainedMessages, scan};
 use crate::table::Table;
 use crate::text::contains_ignore_case;
@@ -17,29 +18,30 @@ impl RetainedList {
 
     /// The topics whose message the principal `user` has stored.
     pub fn topics_of(&self, user: &str) -> Vec<TopicName> {
-        let owned = self
-            .0
-            .iter()
-            .filter(|(_, retained)| retained.owner.user() == Some(user));
+        let messages = self.0.of_tenant(TenantId::of(user), "");
+        let owned = messages.filter(|(_, retained)| retained.owner.user() == Some(user));
         owned.map(|(topic, _)| topic.clone()).collect()
     }
 
-    /// Returns up to `limit` topics in order, starting at `from`, that match `filter` and contain
-    /// `search`. Also returns the total number of such topics.
+    /// Returns up to `limit` of a tenant's topics in order, from the stored text `from` on, that
+    /// match `filter` and contain `search`. Also returns the total number of such topics.
     pub fn page(
         &self,
+        tenant: TenantId,
         (filter, search): (Option<&TopicFilter>, &str),
         from: &str,
         limit: usize,
     ) -> (Vec<TopicName>, usize) {
         if filter.is_none() && search.is_empty() {
-            let page = self.0.range(TopicName::unchecked(from)..).take(limit);
-            return (page.map(|(topic, _)| topic.clone()).collect(), self.0.len());
+            let rows = self.0.of_tenant(tenant, from).take(limit);
+            let page = rows.map(|(topic, _)| topic.clone()).collect();
+            return (page, self.0.count_of_tenant(tenant));
         }
         let mut page = Vec::new();
         let mut total = 0;
         let mut visit = |topic: &TopicName| {
-            if contains_ignore_case(topic.as_str(), search) {
+            // A filter for a stream or queue is not qualified, so it does not confine the scan.
+            if topic.tenant() == tenant && contains_ignore_case(topic.plain(), search) {
                 total += 1;
                 if page.len() < limit && topic.as_str() >= from {
                     page.push(topic.clone());
@@ -49,7 +51,11 @@ impl RetainedList {
         };
         match filter {
             Some(filter) => _ = scan::scan(&self.0, filter, None, usize::MAX, |t, _| visit(t)),
-            None => self.0.iter().for_each(|(topic, _)| _ = visit(topic)),
+            None => {
+                for (topic, _) in self.0.of_tenant(tenant, "") {
+                    visit(topic);
+                }
+            }
         }
         (page, total)
     }
@@ -60,10 +66,12 @@ mod tests {
     use super::*;
     use crate::ids::Revision;
     use crate::retained::RetainedOwner;
-    use crate::samples::{filter, message, topic};
+    use crate::samples::{message, topic};
+
+    const OTHER: TenantId = TenantId::new(1);
 
     #[test]
-    fn page_starts_at_from_and_total_counts_all_pages() {
+    fn page_starts_at_from_and_total_counts_all_pages_of_its_tenant() {
         let mut list = RetainedList(Table::default());
         for name in ["$x/heat", "a/Heat", "a/light", "b/heat", "b/light"] {
             let retained = Retained {
@@ -71,19 +79,30 @@ mod tests {
                 message: message("x"),
                 owner: RetainedOwner::default(),
             };
+            let foreign = TopicName::in_tenant(OTHER, name).unwrap();
+            list.0.insert(foreign, retained.clone());
             list.0.insert(topic(name), retained);
         }
         for (pattern, search, from, expected, total) in [
             (None, "", "", &["$x/heat", "a/Heat"][..], 5),
             (None, "", "b/light", &["b/light"], 5),
+            (None, "0", "", &[], 0),
             (None, "HEAT", "a", &["a/Heat", "b/heat"], 3),
             (Some("#"), "", "a/light", &["a/light", "b/heat"], 4),
             (Some("b/+"), "heat", "", &["b/heat"], 1),
             (Some("a/#"), "", "b", &[], 2),
         ] {
-            let page = list.page((pattern.map(filter).as_ref(), search), from, 2);
-            let expected: Vec<_> = expected.iter().copied().map(topic).collect();
-            assert_eq!(page, (expected, total), "{pattern:?} {search} {from}");
+            for tenant in [TenantId::DEFAULT, OTHER] {
+                let filter = pattern.map(|text| TopicFilter::in_tenant(tenant, text).unwrap());
+                let start = match from {
+                    "" => from.into(),
+                    _ => tenant.qualify_topic(from),
+                };
+                let page = list.page(tenant, (filter.as_ref(), search), &start, 2);
+                let in_tenant = |name: &&str| TopicName::in_tenant(tenant, name).unwrap();
+                let expected: Vec<_> = expected.iter().map(in_tenant).collect();
+                assert_eq!(page, (expected, total), "{pattern:?} {search} {from}");
+            }
         }
     }
 }

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::Timestamp;
+use crate::ids::{TenantId, Timestamp};
 use crate::limits::{Resource, Scope};
-use crate::quota::{Exceeded, Quotas, SMALL_USAGE_BYTES, Usage};
+use crate::quota::{Exceeded, Quotas, SMALL_USAGE_BYTES, TenantRetained, Usage};
 use crate::retained::{Retained, RetainedOwner};
 use crate::topic::name::TopicName;
 
@@ -14,6 +14,8 @@ use crate::topic::name::TopicName;
 pub(crate) struct RetainedUsage {
     bytes: Usage,
     bytes_by_client: BTreeMap<RetainedOwner, u64>,
+    /// Only the tenants that have a message, and never the default one.
+    pub(crate) by_tenant: BTreeMap<TenantId, TenantRetained>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -29,6 +31,11 @@ impl RetainedUsage {
         let size = retained.size(topic);
         self.bytes.add(owner.user(), size);
         *self.bytes_by_client.entry(owner.clone()).or_default() += size;
+        if !topic.tenant().is_default() {
+            let used = self.by_tenant.entry(topic.tenant()).or_default();
+            used.messages += 1;
+            used.bytes += size;
+        }
     }
 
     pub(crate) fn remove(&mut self, topic: &TopicName, retained: &Retained) {
@@ -41,6 +48,18 @@ impl RetainedUsage {
                 self.bytes_by_client.remove(owner);
             }
         }
+        if let Some(used) = self.by_tenant.get_mut(&topic.tenant()) {
+            used.messages -= 1;
+            used.bytes -= size;
+            if used.messages == 0 {
+                self.by_tenant.remove(&topic.tenant());
+            }
+        }
+    }
+
+    /// Nothing for the default tenant.
+    pub(crate) fn of_tenant(&self, tenant: TenantId) -> TenantRetained {
+        self.by_tenant.get(&tenant).copied().unwrap_or_default()
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -52,6 +71,7 @@ impl RetainedUsage {
     pub(crate) fn check(
         &self,
         quotas: &Quotas,
+        tenant: TenantId,
         (owner, size): (&RetainedOwner, u64),
         replaced: Option<(&RetainedOwner, u64)>,
     ) -> Result<(), Exceeded> {
@@ -62,9 +82,11 @@ impl RetainedUsage {
         let after = |used: u64, is_freed: bool| used + size - if is_freed { freed } else { 0 };
         let used_by_client = self.bytes_by_client.get(owner).copied().unwrap_or(0);
         let client = after(used_by_client, previous == owner);
-        let principal = owner.user().map_or(client, |user| {
-            after(self.bytes.of(user), previous.user() == Some(user))
-        });
+        let principal = match owner.user() {
+            _ if !tenant.is_default() => after(self.of_tenant(tenant).bytes, true),
+            Some(user) => after(self.bytes.of(user), previous.user() == Some(user)),
+            None => client,
+        };
         let resource = Resource::RetainedBytes;
         quotas.check_growth(resource, after(self.bytes(), true), principal)?;
         if client > SMALL_USAGE_BYTES {

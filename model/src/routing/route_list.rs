@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::NodeId;
+use crate::ids::{NodeId, TenantId};
 use crate::routing::route_table::{RouteTable, Row, Section};
+use crate::tenant::{self, NameRange};
 use crate::text::contains_ignore_case;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
@@ -46,54 +47,80 @@ impl RouteList {
         (self.page(filters, limit), total)
     }
 
-    /// Like `matching`, for the shared filters that contain `search`. The total counts groups.
+    /// Like `matching`, for the tenant's shared filters that contain `search`. The total counts
+    /// groups.
     pub fn search_groups(
         &self,
+        tenant: TenantId,
         search: &str,
         from: Option<&TopicFilter>,
         limit: usize,
     ) -> (BTreeMap<TopicFilter, Vec<NodeId>>, usize) {
         let from = from.map_or("", TopicFilter::as_str);
-        let groups = self.groups(search, from).take(limit).collect();
-        (self.page(groups, limit), self.groups(search, "").count())
+        let groups = self.groups(tenant, search, from).take(limit).collect();
+        let total = self.groups(tenant, search, "").count();
+        (self.page(groups, limit), total)
     }
 
-    /// Like `matching`, for the filters that contain `search`. Scans all routes unless it is empty.
+    /// Like `matching`, for the tenant's filters that contain `search`. Scans all its routes unless
+    /// that is empty and there are no other tenants.
     pub fn search(
         &self,
+        tenant: TenantId,
         search: &str,
         from: Option<&TopicFilter>,
         limit: usize,
     ) -> (BTreeMap<TopicFilter, Vec<NodeId>>, usize) {
         let from = from.map_or("", TopicFilter::as_str);
-        let mut filters: Vec<TopicFilter> = self.groups(search, from).take(limit).collect();
+        let mut filters: Vec<TopicFilter> = self.groups(tenant, search, from).take(limit).collect();
         if search.is_empty() {
             for section in Section::ALL {
                 let select = |row: Row<'_>| (plain_routes(row, "") > 0).then(|| row.filter());
-                filters.extend(self.0.scan(section, from, select).flatten().take(limit));
+                let ranges = tenant.ranges().into_iter();
+                let rows = ranges.flat_map(|range| self.0.scan_range(section, range, from, select));
+                filters.extend(rows.flatten().take(limit));
             }
-            return (self.page(filters, limit), self.len());
+            let total = tenant.part_of(self.len(), |range| self.route_counts(range));
+            return (self.page(filters, limit), total);
         }
-        let groups = self.groups(search, "");
+        let groups = self.groups(tenant, search, "");
         let mut total = groups.map(|group| self.0.holders_of(&group).count()).sum();
         for section in Section::ALL {
             let max_len = filters.len().saturating_add(limit);
-            let counts = self.0.scan(section, "", |row| {
-                let routes = plain_routes(row, search);
-                let has_room = filters.len() < max_len;
-                if routes > 0 && has_room && row.plain_filter() >= Some(from.as_bytes()) {
-                    filters.push(row.filter());
-                }
-                routes
-            });
-            total += counts.sum::<usize>();
+            for range in tenant.ranges() {
+                let counts = self.0.scan_range(section, range, "", |row| {
+                    let routes = plain_routes(row, search);
+                    let has_room = filters.len() < max_len;
+                    if routes > 0 && has_room && row.plain_filter() >= Some(from.as_bytes()) {
+                        filters.push(row.filter());
+                    }
+                    routes
+                });
+                total += counts.sum::<usize>();
+            }
         }
         (self.page(filters, limit), total)
     }
 
-    fn groups(&self, search: &str, from: &str) -> impl Iterator<Item = TopicFilter> {
+    /// The number of routes of each row in `range`, shared or not.
+    fn route_counts(&self, range: NameRange) -> impl Iterator<Item = usize> {
+        Section::ALL.into_iter().flat_map(move |section| {
+            let count = |row: Row<'_>| row.holders().count();
+            self.0.scan_range(section, range.clone(), "", count)
+        })
+    }
+
+    /// Groups are sorted by their names, so this visits those of all tenants.
+    fn groups(
+        &self,
+        tenant: TenantId,
+        search: &str,
+        from: &str,
+    ) -> impl Iterator<Item = TopicFilter> {
         self.0.groups(from).filter(move |group| {
-            contains_ignore_case(group.as_str(), search) && self.0.holders_of(group).count() > 0
+            group.tenant() == tenant
+                && contains_ignore_case(group.plain().as_bytes(), search)
+                && self.0.holders_of(group).count() > 0
         })
     }
 
@@ -118,10 +145,12 @@ impl RouteList {
     }
 }
 
-/// The number of the row's routes, or zero unless its filter is plain and contains `search`.
+/// The number of the row's routes, or zero unless its filter is unshared and contains `search`.
 fn plain_routes(row: Row<'_>, search: &str) -> usize {
     match row.plain_filter() {
-        Some(text) if contains_ignore_case(text, search) => row.holders().count(),
+        Some(text) if contains_ignore_case(tenant::plain_bytes(text), search) => {
+            row.holders().count()
+        }
         _ => 0,
     }
 }
@@ -153,19 +182,50 @@ mod tests {
         }
         let list = view.route_list();
         assert_eq!(
-            format_page(list.search("", None, 2).0),
+            format_page(list.search(TenantId::DEFAULT, "", None, 2).0),
             ["a/# [1]", "a/+ [2]"]
         );
         let from = TopicFilter::new("a/b").unwrap();
-        let second_page = list.search("", Some(&from), 9).0;
+        let second_page = list.search(TenantId::DEFAULT, "", Some(&from), 9).0;
         assert_eq!(format_page(second_page), ["a/b [1, 2]", "b [2]", "c [1]"]);
         let topic = TopicName::new("a/b").unwrap();
         let matching_page = |from, limit| format_page(list.matching(&topic, from, limit).0);
         assert_eq!(matching_page(None, 2), ["a/# [1]", "a/+ [2]"]);
         assert_eq!(matching_page(Some(&from), 9), ["a/b [1, 2]"]);
         assert_eq!(list.matching(&topic, None, 1).1, 4);
-        let (page, total) = list.search("A/", Some(&from), 9);
+        let (page, total) = list.search(TenantId::DEFAULT, "A/", Some(&from), 9);
         assert_eq!(format_page(page), ["a/b [1, 2]"]);
         assert_eq!(total, 4);
+    }
+
+    #[test]
+    fn pages_totals_and_searches_cover_one_tenant() {
+        let mut view = ClusterView::new(1);
+        // Each tenant has the first of these, so that either side of the default one is shorter.
+        let all = ["$SYS/#", "$share/g/a", "a/+", "b"];
+        for counts in [[4, 1, 2], [4, 4, 3]] {
+            for (id, count) in (0..).zip(counts) {
+                for filter in &all[..count] {
+                    let filter = TopicFilter::in_tenant(TenantId::new(id), filter).unwrap();
+                    let origin = origin(1, 1);
+                    view.apply_change(&Change::RouteAdded { origin, filter });
+                }
+            }
+            let list = view.route_list();
+            for (id, count) in (0..).zip(counts) {
+                let tenant = TenantId::new(id);
+                let (page, total) = list.search(tenant, "", None, 9);
+                assert_eq!((page.len(), total), (count, count));
+                assert!(page.keys().all(|filter| filter.tenant() == tenant));
+                for (index, from) in page.keys().enumerate() {
+                    let (rest, _) = list.search(tenant, "", Some(from), 9);
+                    assert_eq!(rest.len(), count - index);
+                }
+                let groups = usize::from(count > 1);
+                assert_eq!(list.search_groups(tenant, "g/a", None, 9).1, groups);
+                assert_eq!(list.search(tenant, "sys", None, 9).1, 1);
+                assert_eq!(list.search(tenant, "0000", None, 9).1, 0);
+            }
+        }
     }
 }

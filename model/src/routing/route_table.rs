@@ -14,6 +14,7 @@ use crate::packed::encoding::{Reader, Writer, well_formed};
 use crate::packed::{Cursor, PackedMap, Pages};
 use crate::routing::holders::Holders;
 use crate::routing::matcher::{GROUP_SEPARATOR, Matcher};
+use crate::tenant::NameRange;
 use crate::topic::filter::TopicFilter;
 use crate::topic::index::is_in_trie;
 use crate::topic::shape::DeepPatterns;
@@ -144,8 +145,8 @@ fn encode_key(filter: &TopicFilter) -> Writer {
 fn decode_key(key: &[u8]) -> Option<TopicFilter> {
     let text = str::from_utf8(key).ok()?;
     let filter = match text.split_once(char::from(GROUP_SEPARATOR)) {
-        Some((pattern, group)) => TopicFilter::new(["$share", group, pattern].join("/")),
-        None => TopicFilter::new(text),
+        Some((pattern, group)) => TopicFilter::stored(["$share", group, pattern].join("/")),
+        None => TopicFilter::stored(text),
     };
     filter.ok()
 }
@@ -265,11 +266,26 @@ impl RouteTable {
         })
     }
 
+    /// Like [`Self::scan`], for the rows whose patterns are in `range`.
+    pub(super) fn scan_range<T, F: FnMut(Row<'_>) -> T>(
+        &self,
+        section: Section,
+        range: NameRange,
+        from: &str,
+        mut convert: F,
+    ) -> impl Iterator<Item = T> + use<'_, T, F> {
+        let start = from.max(range.start.as_str()).to_owned();
+        let rows = self.section(section);
+        rows.scan(start.as_bytes(), move |key, value| {
+            range.extends_to(key).then(|| convert(self.row(key, value)))
+        })
+    }
+
     /// The shared filters from the text `from` on, in order. Some may have only dropped routes.
     pub(super) fn groups(&self, from: &str) -> impl Iterator<Item = TopicFilter> + use<'_> {
         self.group_names.scan(from.as_bytes(), |name, _| {
             let name = well_formed(str::from_utf8(name).ok());
-            Some(well_formed(TopicFilter::new(name).ok()))
+            Some(well_formed(TopicFilter::stored(name).ok()))
         })
     }
 

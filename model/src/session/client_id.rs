@@ -7,7 +7,7 @@ use thiserror::Error;
 
 use crate::text;
 use crate::text::{Text, TextError};
-use crate::validated_text::validated_text;
+use crate::validated_text::{tenant_name, validated_text};
 
 /// An MQTT client ID. It is never empty: if a client sends none, the broker assigns one before
 /// registering the client with the cluster.
@@ -31,13 +31,25 @@ impl ClientId {
 }
 
 fn check(id: &str) -> Result<(), ClientIdError> {
+    text::check_plain(id)?;
+    check_stored(id)
+}
+
+fn check_stored(id: &str) -> Result<(), ClientIdError> {
     if id.is_empty() {
         return Err(ClientIdError::Empty);
     }
     Ok(text::check(id)?)
 }
 
-validated_text!(ClientId, ArchivedClientId, check, ClientIdError);
+validated_text!(
+    ClientId,
+    ArchivedClientId,
+    check,
+    check_stored,
+    ClientIdError
+);
+tenant_name!(ClientId, check, qualify, ClientIdError);
 
 #[cfg(test)]
 mod tests {

@@ -4,9 +4,11 @@
 //! Events of one client can arrive out of order, because different nodes publish them. Consumers
 //! order them by `epoch`; within an epoch, `connected` precedes `disconnected`.
 
+use crate::ids::TenantId;
+use crate::tenant;
 use std::net::IpAddr;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::retained::{Message, QoS};
 use crate::session::will::{Will, WillKind};
@@ -83,7 +85,10 @@ impl DisconnectCause {
 /// The payload of an event. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Serialize)]
 pub struct ClientEvent<'a> {
+    /// The stored name, as is `username`. The event goes to its tenant, and has the plain ones.
+    #[serde(serialize_with = "serialize_plain")]
     pub clientid: &'a str,
+    #[serde(serialize_with = "serialize_optional_plain")]
     pub username: Option<&'a str>,
     pub node: &'a str,
     pub epoch: u64,
@@ -93,6 +98,17 @@ pub struct ClientEvent<'a> {
     pub connection: Option<ConnectionFields>,
     #[serde(flatten)]
     pub transition: Transition,
+}
+
+fn serialize_plain<S: Serializer>(stored: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    tenant::plain(stored).serialize(serializer)
+}
+
+fn serialize_optional_plain<S: Serializer>(
+    stored: &Option<&str>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    stored.map(tenant::plain).serialize(serializer)
 }
 
 #[derive(Debug, Serialize)]
@@ -131,8 +147,14 @@ impl EventSubject {
     /// Until this cluster version, a sink recognises an event by its lack of an author.
     pub const SINCE_VERSION: u16 = 4;
 
-    pub fn of(payload: &[u8]) -> Option<Self> {
-        serde_json::from_slice(payload).ok()
+    /// Returns the stored names of an event on the stored `topic`.
+    pub fn of(topic: &str, payload: &[u8]) -> Option<Self> {
+        let plain: Self = serde_json::from_slice(payload).ok()?;
+        let qualify = |name: &str| TenantId::of(topic).qualify(name).into_owned();
+        Some(Self {
+            clientid: qualify(&plain.clientid),
+            username: plain.username.as_deref().map(qualify),
+        })
     }
 }
 
@@ -141,7 +163,10 @@ impl ClientEvent<'_> {
     /// characters and non-characters, because some consumers disconnect when they receive one.
     pub fn topic(&self) -> TopicName {
         let mut topic = format!("{TOPIC_PREFIX}{}/clients/", self.node);
-        for character in self.clientid.chars().take(MAX_TOPIC_ID_CHARS) {
+        for character in tenant::plain(self.clientid)
+            .chars()
+            .take(MAX_TOPIC_ID_CHARS)
+        {
             if "/+#%".contains(character) || is_discouraged(character) {
                 for byte in character.encode_utf8(&mut [0; 4]).bytes() {
                     topic += &format!("%{byte:02X}");
@@ -154,7 +179,7 @@ impl ClientEvent<'_> {
             Transition::Connected { .. } => "/connected",
             Transition::Disconnected { .. } => "/disconnected",
         };
-        TopicName::unchecked(&topic)
+        TopicName::unchecked(&TenantId::of(self.clientid).qualify_topic(&topic))
     }
 
     pub const fn will_kind(&self) -> WillKind {
@@ -190,7 +215,8 @@ impl ClientEvent<'_> {
 
 /// Whether a subscription to `filter` receives the `disconnected` events of any client.
 pub(crate) fn selects_disconnects(filter: &TopicFilter) -> bool {
-    filter.pattern().starts_with("$SYS/") && filter.overlaps(DISCONNECTED_PATTERN)
+    let (prefix, pattern) = tenant::split(filter.pattern());
+    pattern.starts_with("$SYS/") && filter.overlaps(&[prefix, DISCONNECTED_PATTERN].concat())
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Identifies a persistent session or a logged group: whatever has cursors in the message log.
 
+use crate::ids::TenantId;
+use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use rkyv::{Archive, Deserialize, Serialize};
@@ -16,11 +18,26 @@ pub enum ReaderId {
 }
 
 impl ReaderId {
-    /// The client ID or the shared filter, as the admin API and the log show it.
+    /// The client ID or the shared filter, in stored form.
     pub fn name(&self) -> &str {
         match self {
             Self::Session(client) => client.as_str(),
             Self::Group(filter) => filter.as_str(),
+        }
+    }
+
+    pub fn tenant(&self) -> TenantId {
+        match self {
+            Self::Session(client) => client.tenant(),
+            Self::Group(filter) => filter.tenant(),
+        }
+    }
+
+    /// The name as its tenant knows it.
+    pub fn plain_name(&self) -> Cow<'_, str> {
+        match self {
+            Self::Session(client) => Cow::Borrowed(client.plain()),
+            Self::Group(filter) => filter.plain(),
         }
     }
 

@@ -24,7 +24,7 @@ pub struct ClientSelector {
 pub struct ClientReports {
     /// Each client with the node that owns it.
     pub clients: Vec<(ClientId, NodeId)>,
-    /// The number of selected clients in the cluster, not only on this page.
+    /// The number of selected clients in the tenant, not only on this page.
     pub total: u64,
 }
 
@@ -67,6 +67,15 @@ pub enum SubscriptionSelector {
 }
 
 impl SubscriptionSelector {
+    /// Whether it can select subscriptions to streams or queues, whose filters are the same in all
+    /// tenants.
+    pub fn is_for_object(&self) -> bool {
+        match self {
+            Self::Matching(topic) => object_topic(topic.as_str()).is_some(),
+            Self::Exactly(filter) => filter.is_for_object(),
+        }
+    }
+
     pub fn selects(&self, filter: &TopicFilter) -> bool {
         match self {
             Self::Matching(topic) => filter.matches(topic),

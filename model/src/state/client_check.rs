@@ -5,7 +5,7 @@
 //! what each row should have contributed, and compares the results.
 
 use crate::access::UserName;
-use crate::ids::{Digest, NodeId, Origin};
+use crate::ids::{Digest, NodeId, Origin, TenantId};
 use crate::packed::PackedMap;
 use crate::quota::{Charge, Usage};
 use crate::routing::holders::route_digest;
@@ -54,15 +54,15 @@ pub(super) fn check_clients(
         check.merge(part?);
     }
     for (id, taken) in core.taken_wills.iter() {
-        check.expect_charge(&clients.will_bytes, taken.charge(&id.client));
+        check.expect_will(id.client.tenant(), taken.charge(&id.client));
     }
     for (filter, group) in core.groups.iter() {
         if filter.share_group().is_none() {
             return Err(format!("the filter {filter} of a group is not shared"));
         }
         let user = group.user.as_ref().map(UserName::as_str);
-        check.totals.add_filter(user, filter);
-        check.expect_charge(&clients.session_bytes, (None, group.size(filter) as u64));
+        check.totals.add_filter(filter.tenant(), user, filter);
+        check.expect_filter_row(filter.tenant(), (None, group.size(filter) as u64));
         check.expect_route_ref(NodeId::LOG, filter);
         check.expect_route_ref(NodeId::LOG, &filter.unshared());
     }
@@ -155,7 +155,7 @@ impl<'a> Check<'a> {
         }
         let entries = self.clients.table.index_digest_of_will(&client.id, &stored);
         self.indexes = self.indexes.with(entries);
-        self.expect_charge(&self.clients.will_bytes, stored.will.charge(&client.id));
+        self.expect_will(client.id.tenant(), stored.will.charge(&client.id));
         Ok(())
     }
 
@@ -171,12 +171,13 @@ impl<'a> Check<'a> {
         if client.session.is_none() {
             return Err("it has a subscription but no session");
         }
-        self.totals.add_filter(client.session_user(), &filter);
+        let tenant = client.id.tenant();
+        self.totals
+            .add_filter(tenant, client.session_user(), &filter);
         let table = &self.clients.table;
         let entries = table.index_digest_of_subscription(&client.id, &filter, subscription);
         self.indexes = self.indexes.with(entries);
-        let charge = client.subscription_charge(&filter);
-        self.expect_charge(&self.clients.session_bytes, charge);
+        self.expect_filter_row(tenant, client.subscription_charge(&filter));
         if is_logged(&filter, subscription.params) {
             self.expect_route_ref(NodeId::LOG, &filter);
             let owner = client.owner.as_ref().map(Owner::origin);
@@ -187,6 +188,19 @@ impl<'a> Check<'a> {
             self.expect_route_ref(NodeId::LOG, &filter);
         }
         Ok(())
+    }
+
+    fn expect_will(&mut self, tenant: TenantId, charge @ (_, bytes): Charge<'_>) {
+        self.expect_charge(&self.clients.will_bytes, charge);
+        self.totals
+            .update_tenant(tenant, |usage| usage.will_bytes += bytes);
+    }
+
+    /// Counts a subscription or group.
+    fn expect_filter_row(&mut self, tenant: TenantId, charge @ (_, bytes): Charge<'_>) {
+        self.expect_charge(&self.clients.session_bytes, charge);
+        self.totals
+            .update_tenant(tenant, |usage| usage.session_bytes += bytes);
     }
 
     fn expect_charge(&mut self, usage: &Usage, charge: Charge<'_>) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::{NodeId, Origin};
+use crate::ids::{NodeId, Origin, TenantId};
 use crate::packed::encoding::well_formed;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
@@ -10,6 +10,7 @@ use crate::session::report::{ClientReports, ClientSelector};
 use crate::state::clients::rows::{self, ClientSummary};
 use crate::state::clients::table::ClientTable;
 use crate::state::clients::totals::OwnedCount;
+use crate::tenant;
 use crate::text::contains_ignore_case;
 
 /// A point-in-time copy of the owners of all clients.
@@ -53,9 +54,12 @@ impl OwnersSnapshot {
         self.live.contains_key(&owner).then_some(owner.node)
     }
 
-    /// Lists up to `limit` selected clients in ID order, starting at `from`.
-    pub fn list(&self, selector: &ClientSelector, from: ClientId, limit: usize) -> ClientReports {
-        let contains = |text: &[u8]| contains_ignore_case(text, &selector.search);
+    /// Lists up to `limit` selected clients in ID order, starting at the stored name `from`. The
+    /// page and the total cover only the tenant of that name.
+    pub fn list(&self, selector: &ClientSelector, from: &str, limit: usize) -> ClientReports {
+        let tenant = TenantId::of(from);
+        let contains =
+            |text: &[u8]| contains_ignore_case(tenant::plain_bytes(text), &selector.search);
         let select = |client: ClientSummary<'_>| {
             let node = self.live_owner(client)?;
             let is_on_node = selector.node.is_none_or(|selected| selected == node);
@@ -63,15 +67,30 @@ impl OwnersSnapshot {
             let is_found = || contains(client.id) || client.owner_user.is_some_and(contains);
             (is_on_node && has_status && is_found()).then_some(node)
         };
-        let known_total = selector.search.is_empty().then(|| self.count(selector));
-        let (clients, total) = page(&self.clients, from.as_str(), limit, known_total, select);
+        let count = |client: ClientSummary<'_>| Some(usize::from(select(client).is_some()));
+        let counts = |range| self.clients.select_in(range, "", count);
+        let is_search = !selector.search.is_empty();
+        let known_total = (!is_search).then(|| tenant.part_of(self.count(selector), counts));
+        let (clients, total) = page(&self.clients, tenant, from, limit, known_total, select);
         ClientReports {
             clients,
             total: total as u64,
         }
     }
 
-    /// The number of selected clients, if the search text is ignored.
+    /// Lists only the client with the stored ID `id`, which spares counting those of its tenant.
+    pub fn look_up(&self, id: &str) -> ClientReports {
+        let mut reports = ClientReports::default();
+        if let Ok(client) = ClientId::stored(id)
+            && let Some(node) = self.node_of(&client)
+        {
+            reports.clients.push((client, node));
+            reports.total = 1;
+        }
+        reports
+    }
+
+    /// The number of selected clients in all tenants, if the search text is ignored.
     fn count(&self, selector: &ClientSelector) -> usize {
         let owners = self.live.iter();
         let owners =
@@ -85,10 +104,11 @@ impl OwnersSnapshot {
     }
 }
 
-/// Returns up to `limit` selected clients from the ID `from` on, and the total over all pages. If
-/// that is not known, it takes one scan of the whole table.
+/// Returns up to `limit` selected clients of a tenant from the stored ID `from` on, and the total
+/// over all pages. If that is not known, it takes one scan of all the tenant's clients.
 pub(super) fn page<T>(
     clients: &ClientTable,
+    tenant: TenantId,
     from: &str,
     limit: usize,
     known_total: Option<usize>,
@@ -96,19 +116,24 @@ pub(super) fn page<T>(
 ) -> (Vec<(ClientId, T)>, usize) {
     let id_of = |client: ClientSummary<'_>| well_formed(rows::decode_id(client.id));
     if let Some(total) = known_total {
-        let selected = clients.select(from, |client| {
-            select(client).map(|item| (id_of(client), item))
+        let selected = tenant.ranges().into_iter().flat_map(|range| {
+            clients.select_in(range, from, |client| {
+                select(client).map(|item| (id_of(client), item))
+            })
         });
         return (selected.take(limit.min(total)).collect(), total);
     }
     let mut page = Vec::new();
-    let selected = clients.select("", |client| {
-        let item = select(client)?;
-        if page.len() < limit && client.id >= from.as_bytes() {
-            page.push((id_of(client), item));
-        }
-        Some(())
-    });
-    let total = selected.count();
+    let mut total = 0;
+    for range in tenant.ranges() {
+        let selected = clients.select_in(range, "", |client| {
+            let item = select(client)?;
+            if page.len() < limit && client.id >= from.as_bytes() {
+                page.push((id_of(client), item));
+            }
+            Some(())
+        });
+        total += selected.count();
+    }
     (page, total)
 }

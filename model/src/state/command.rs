@@ -26,8 +26,8 @@ use crate::cluster::rebalance::RebalanceProgress;
 use crate::cluster::shard_map::ResizeStep;
 use crate::cluster::token::{TOKEN_KEY_BYTES, TokenRole};
 use crate::ids::{
-    ClusterId, Epoch, Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Sequence, Timestamp,
-    TokenId,
+    ClusterId, Epoch, Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Sequence, TenantId,
+    Timestamp, TokenId,
 };
 use crate::object::{BirthBatch, CatalogCommand, Options};
 use crate::quota::Quotas;
@@ -441,6 +441,10 @@ pub enum Command {
     ResizeLog(Box<ResizeStep>),
     /// Stores the Sparkplug births that a sink has read.
     RecordBirths(Box<BirthBatch>),
+    /// Removes a bounded part of a tenant that is being deleted, and at last the tenant itself.
+    PurgeTenant {
+        id: TenantId,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -485,10 +489,30 @@ impl Command {
             | Self::ReleaseRetainedId { .. }
             | Self::ResizeLog(_)
             | Self::RecordBirths(_)
+            | Self::PurgeTenant { .. }
             | Self::SetProfile(_)
             | Self::AdjustPlacement(_)
             | Self::ConfigureSealed(_) => Some(4),
             _ => None,
+        }
+    }
+
+    /// The tenant for which the command can add a row. Changes to the policy check their own.
+    pub(in crate::state) fn storing_tenant(&self) -> TenantId {
+        match self {
+            Self::Claim { client, .. }
+            | Self::ClaimWithWill { client, .. }
+            | Self::ClaimSession { client, .. } => client.tenant(),
+            Self::Retain { topic, .. } | Self::UpdateRetained { topic, .. } => topic.tenant(),
+            Self::RetainOnce(command) => command.topic.tenant(),
+            Self::Ban { subject, .. } => subject.tenant(),
+            Self::Admin(command) => command.tenant(),
+            Self::Catalog(command) => match &**command {
+                CatalogCommand::Create { name, .. } => name.tenant(),
+                CatalogCommand::AddSchema { id, .. } => id.name.tenant(),
+                _ => TenantId::DEFAULT,
+            },
+            _ => TenantId::DEFAULT,
         }
     }
 

@@ -18,6 +18,7 @@ use crate::object::Birth;
 use crate::session::client_id::ClientId;
 use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest, hold};
 use crate::state::command::Command;
+use crate::tenant;
 
 /// Allowance for the alignment padding and the pointer of each value that is stored outside the
 /// command itself.
@@ -58,6 +59,7 @@ fn heap_bytes(command: &Command) -> usize {
         | Command::Barrier
         | Command::FinalizeUpgrade { .. }
         | Command::ExpireSessions
+        | Command::PurgeTenant { .. }
         | Command::RevokeToken { .. } => 0,
         Command::RemoveAuthority { renewed, .. } => size_of_val(renewed.as_slice()),
         Command::CreateToken { .. } => TOKEN_KEY_BYTES,
@@ -208,7 +210,8 @@ fn client_bytes(client: Option<&ClientId>) -> usize {
 }
 
 fn subject_bytes(subject: &BanSubject) -> usize {
-    SLACK_BYTES + subject.text().len()
+    // The subject of a tenant's address is boxed once more.
+    2 * SLACK_BYTES + tenant::PREFIX_BYTES + subject.text().len()
 }
 
 fn config_bytes(values: &[(String, String)]) -> usize {

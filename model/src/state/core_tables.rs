@@ -6,12 +6,13 @@
 //! When a node goes down or restarts, its clients become *orphans*: their rows still name the ended
 //! incarnation, but lookups find no owner. Entries release a bounded number at a time.
 
+use crate::ids::TenantId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::OrdSet;
 
 use crate::access::UserName;
-use crate::admin::{AuditEntry, AuditLog, LastBackup, Operators, PublishAuditLog};
+use crate::admin::{AuditEntry, AuditLog, LastBackup, Operators, PublishAuditLog, TenantAuditLog};
 use crate::cluster::alarm_history::AlarmHistory;
 use crate::cluster::event::Event;
 use crate::cluster::shard_map::ShardMap;
@@ -86,6 +87,7 @@ pub(super) struct CoreRows {
     pub(super) config_secrets: Table<ConfigSecrets>,
     pub(super) audit_log: Table<AuditLog>,
     pub(super) publish_audit_log: Table<PublishAuditLog>,
+    pub(super) tenant_audit_log: Table<TenantAuditLog>,
     pub(super) alarm_history: Table<AlarmHistory>,
     pub(super) last_backup: Table<LastBackup>,
     pub(super) retained_writes: Table<RetainedWrites>,
@@ -123,6 +125,7 @@ impl CoreRows {
             self.config_secrets.digest(),
             self.audit_log.digest(),
             self.publish_audit_log.digest(),
+            self.tenant_audit_log.digest(),
             self.connectors.digest(),
             self.births.histories.digest(),
             self.births.totals.digest(),
@@ -149,6 +152,7 @@ impl CoreRows {
         self.config_secrets.validate();
         self.audit_log.validate();
         self.publish_audit_log.validate();
+        self.tenant_audit_log.validate();
         self.connectors.validate();
         self.births.histories.validate();
         self.births.totals.validate();
@@ -157,11 +161,12 @@ impl CoreRows {
         self.retained_writes.validate();
     }
 
-    /// The newest audit entry, in either table, whose ID is at most `id`.
+    /// The newest audit entry, in any table, whose ID is at most `id`.
     pub(super) fn audit_entry_up_to(&self, id: u64) -> Option<(u64, &AuditEntry)> {
         let change = self.audit_log.last_up_to(&id);
         let publish = self.publish_audit_log.last_up_to(&id);
-        let entries = change.into_iter().chain(publish);
+        let confined = self.tenant_audit_log.last_up_to(&id);
+        let entries = change.into_iter().chain(publish).chain(confined);
         let entries = entries.map(|(id, entry)| (*id, entry));
         entries.max_by_key(|(id, _)| *id)
     }
@@ -216,6 +221,14 @@ impl CoreTables {
         let mut owners = self.clients.totals.by_owner.clone();
         owners.retain(|origin, _| !self.ended_owners.contains(origin));
         owners
+    }
+
+    /// The connected clients of a tenant other than the default one. Orphans do not count.
+    pub(super) fn connections_of(&self, tenant: TenantId) -> u64 {
+        let by_owner = self.clients.totals.tenant_connections.get(&tenant);
+        let counts = by_owner.into_iter().flatten();
+        let live = counts.filter(|(origin, _)| !self.ended_owners.contains(origin));
+        live.map(|(_, count)| count).sum()
     }
 
     /// Returns the client's row, after releasing the client if it is an orphan.
@@ -274,6 +287,8 @@ impl CoreTables {
         let offer = (taken.next_offer, id.clone());
         let (user, bytes) = taken.charge(&id.client);
         self.clients.stored.will_bytes.add(user, bytes);
+        let totals = &mut self.clients.totals;
+        totals.update_tenant(id.client.tenant(), |usage| usage.will_bytes += bytes);
         if let Some(previous) = self.rows.taken_wills.insert(id, taken) {
             self.forget_taken_will(&offer.1, &previous);
         }
@@ -289,6 +304,8 @@ impl CoreTables {
     fn forget_taken_will(&mut self, id: &WillId, taken: &TakenWill) {
         let (user, bytes) = taken.charge(&id.client);
         self.clients.stored.will_bytes.remove(user, bytes);
+        let totals = &mut self.clients.totals;
+        totals.update_tenant(id.client.tenant(), |usage| usage.will_bytes -= bytes);
         self.will_offers.remove(&(taken.next_offer, id.clone()));
     }
 
@@ -418,7 +435,11 @@ impl CoreTables {
         let session_bytes = &mut self.clients.stored.session_bytes;
         session_bytes.add(None, group.size(filter) as u64);
         let user = group.user.as_ref().map(UserName::as_str);
-        self.clients.totals.add_filter(user, filter);
+        let totals = &mut self.clients.totals;
+        totals.add_filter(filter.tenant(), user, filter);
+        totals.update_tenant(filter.tenant(), |usage| {
+            usage.session_bytes += group.size(filter) as u64;
+        });
         self.group_expiries.insert((group.expires, filter.clone()));
         self.group_readers
             .insert((filter.unshared(), filter.clone()));
@@ -442,6 +463,10 @@ impl CoreTables {
         let charge = |group: &LoggedGroup| Some((None, group.size(filter) as u64));
         let session_bytes = &mut self.clients.stored.session_bytes;
         session_bytes.replace(charge(previous), charge(&group));
+        self.clients.totals.update_tenant(filter.tenant(), |usage| {
+            usage.session_bytes += group.size(filter) as u64;
+            usage.session_bytes -= previous.size(filter) as u64;
+        });
         self.group_expiries
             .remove(&(previous.expires, filter.clone()));
         self.group_expiries.insert((group.expires, filter.clone()));
@@ -453,7 +478,11 @@ impl CoreTables {
         let session_bytes = &mut self.clients.stored.session_bytes;
         session_bytes.remove(None, removed.size(filter) as u64);
         let user = removed.user.as_ref().map(UserName::as_str);
-        self.clients.totals.remove_filter(user, filter);
+        let totals = &mut self.clients.totals;
+        totals.remove_filter(filter.tenant(), user, filter);
+        totals.update_tenant(filter.tenant(), |usage| {
+            usage.session_bytes -= removed.size(filter) as u64;
+        });
         self.group_expiries
             .remove(&(removed.expires, filter.clone()));
         self.group_readers

@@ -41,6 +41,7 @@ mod retained_writes;
 pub(crate) mod schema;
 mod session_scan;
 pub(crate) mod snapshot;
+mod tenant_usage;
 #[cfg(test)]
 mod tests;
 pub mod view;
@@ -713,7 +714,7 @@ impl ClusterState {
 
     pub fn audit_entry_count(&self) -> usize {
         let rows = &self.core.rows;
-        rows.audit_log.len() + rows.publish_audit_log.len()
+        rows.audit_log.len() + rows.publish_audit_log.len() + rows.tenant_audit_log.len()
     }
 
     /// Oldest first.

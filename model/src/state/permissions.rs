@@ -52,6 +52,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::RemoveAuthority { .. }
         | Command::Access(_)
         | Command::Admin(_)
+        | Command::PurgeTenant { .. }
         | Command::Catalog(_)
         | Command::Audit { .. }
         | Command::DropSession { .. }

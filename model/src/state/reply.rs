@@ -174,6 +174,8 @@ pub enum Rejection {
     NoRoomForEvent,
     #[error(transparent)]
     Resize(ResizeRejection),
+    #[error("the tenant has been deleted")]
+    TenantDeleted,
 }
 
 impl From<Exceeded> for Rejection {

@@ -447,6 +447,7 @@ fn rejection_tag(rejection: &Rejection) -> u64 {
         Rejection::Catalog(_) => 25,
         Rejection::NoRoomForEvent => 26,
         Rejection::Resize(_) => 27,
+        Rejection::TenantDeleted => 28,
     }
 }
 

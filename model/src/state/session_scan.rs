@@ -1,6 +1,7 @@
 //! Queries over the persistent sessions and logged groups, for the admin API and for retention.
 //! They run on a point-in-time copy, so they do not block the state machine.
 
+use crate::tenant::{self, TenantId};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::iter;
@@ -161,46 +162,82 @@ impl SessionsSnapshot {
         self.session_count + self.groups.len()
     }
 
-    /// Returns up to `limit` sessions and groups in order, starting at the name `from`, whose name
-    /// or user name contains `search`. Also returns their total number.
-    pub fn search(&self, search: &str, from: &str, limit: usize) -> (Vec<ReaderId>, usize) {
-        let contains = |text: &[u8]| contains_ignore_case(text, search);
+    /// The number of a tenant's sessions and groups.
+    pub fn count_in(&self, tenant: TenantId) -> usize {
+        self.session_count_in(tenant) + self.groups_in(tenant).count()
+    }
+
+    fn session_count_in(&self, tenant: TenantId) -> usize {
+        let count = |client: ClientSummary<'_>| Some(usize::from(client.session.is_some()));
+        let counts = |range| self.clients.select_in(range, "", count);
+        tenant.part_of(self.session_count, counts)
+    }
+
+    /// The groups of a tenant, in the order of their patterns.
+    fn groups_in(&self, tenant: TenantId) -> impl Iterator<Item = &TopicFilter> {
+        tenant.ranges().into_iter().flat_map(|range| {
+            // Only the empty start is not a valid filter.
+            let start = TopicFilter::stored(range.start.as_str());
+            let start = start.unwrap_or_else(|_| TopicFilter::min_value());
+            let rows = self
+                .group_readers
+                .range((start, TopicFilter::min_value())..);
+            let rows = rows.take_while(move |(pattern, _)| range.extends_to(pattern.as_str()));
+            rows.map(|(_, group)| group)
+        })
+    }
+
+    /// Returns up to `limit` of a tenant's sessions and groups in the order of their plain names,
+    /// starting at the plain name `from`, whose name or user name contains `search`. Also returns
+    /// their total number.
+    pub fn search(
+        &self,
+        tenant: TenantId,
+        search: &str,
+        from: &str,
+        limit: usize,
+    ) -> (Vec<ReaderId>, usize) {
+        let contains = |stored: &[u8]| contains_ignore_case(tenant::plain_bytes(stored), search);
         let select = |client: ClientSummary<'_>| {
             let session = client.session?;
             (contains(client.id) || client.session_user.is_some_and(contains)).then_some(session)
         };
-        let known_total = search.is_empty().then_some(self.session_count);
-        let (sessions, total) = client_scan::page(&self.clients, from, limit, known_total, select);
-        let selected_groups = |from| {
-            let groups = self.groups.starting_at(from);
-            groups.filter(move |(filter, _)| contains(filter.as_str().as_bytes()))
-        };
-        let sessions = sessions
-            .into_iter()
-            .map(|(client, _)| ReaderId::Session(client));
-        let groups = selected_groups(from).map(|(filter, _)| ReaderId::Group(filter.clone()));
-        let mut page: Vec<ReaderId> = sessions.chain(groups.take(limit)).collect();
-        page.sort();
+        let known_total = search.is_empty().then(|| self.session_count_in(tenant));
+        let start = tenant.qualify(from);
+        let (sessions, mut total) =
+            client_scan::page(&self.clients, tenant, &start, limit, known_total, select);
+        let sessions = sessions.into_iter();
+        let mut page = Vec::from_iter(sessions.map(|(client, _)| ReaderId::Session(client)));
+        for group in self.groups_in(tenant) {
+            let name = group.plain();
+            if contains_ignore_case(name.as_bytes(), search) {
+                total += 1;
+                if *name >= *from {
+                    page.push(ReaderId::Group(group.clone()));
+                }
+            }
+        }
+        // The sort is stable, so a session precedes a group of the same name.
+        page.sort_by_cached_key(|reader| reader.plain_name().into_owned());
         page.truncate(limit);
-        let total = match search {
-            "" => self.count(),
-            _ => total + selected_groups("").count(),
-        };
         (page, total)
     }
 
-    /// Returns up to `limit` selected subscriptions of the sessions that no node holds, and their
-    /// total number.
+    /// Returns up to `limit` selected subscriptions of the tenant's sessions that no node holds,
+    /// and their total number.
     pub fn unowned_subscribers(
         &self,
         owners: &OwnersSnapshot,
+        tenant: TenantId,
         selector: &SubscriptionSelector,
         limit: usize,
     ) -> (Vec<(ClientId, Subscription)>, usize) {
-        let unowned = self.clients.select("", |client| {
+        let select = |client: ClientSummary<'_>| {
             let is_unowned = owners.live_owner(client).is_none();
             is_unowned.then(|| well_formed(rows::decode_id(client.id)))
-        });
+        };
+        let ranges = tenant.ranges().into_iter();
+        let unowned = ranges.flat_map(|range| self.clients.select_in(range, "", select));
         let mut selected = unowned.flat_map(|client| {
             let subscriptions = self.clients.subscriptions(&client);
             let selected = subscriptions.filter(|(filter, _)| selector.selects(filter));
@@ -211,18 +248,27 @@ impl SessionsSnapshot {
         (page, total)
     }
 
-    /// Returns up to `limit` sessions and groups that read the log, highest lag first.
+    /// Returns up to `limit` of a tenant's sessions and groups that read the log, highest lag first.
     /// `shard_ranges` holds the offsets that each shard stores. In a large fleet, only the first
     /// clients are ranked: the result merely fills a list that a survey of the shards leaves short.
-    pub fn most_lagging(&self, shard_ranges: &[Range<Offset>], limit: usize) -> Vec<ReaderId> {
-        let clients = self.clients.iter().take(MAX_RANKED_CLIENTS);
-        let sessions = clients.filter_map(|client| {
+    pub fn most_lagging(
+        &self,
+        tenant: TenantId,
+        shard_ranges: &[Range<Offset>],
+        limit: usize,
+    ) -> Vec<ReaderId> {
+        let clients = tenant.ranges().into_iter().flat_map(|range| {
+            let clients = self.clients.starting_at(&range.start);
+            clients.take_while(move |client| range.extends_to(client.id.as_str()))
+        });
+        let sessions = clients.take(MAX_RANKED_CLIENTS).filter_map(|client| {
             let lag = self.session_lag(&client.session?, shard_ranges);
             Some((Reverse(lag), ReaderId::Session(client.id)))
         });
-        let groups = self.groups.iter().map(|(filter, group)| {
+        let groups = self.groups_in(tenant).filter_map(|filter| {
+            let group = self.groups.get(filter)?;
             let lag = lag(shard_ranges, |shard| group.cursors.next(shard));
-            (Reverse(lag), ReaderId::Group(filter.clone()))
+            Some((Reverse(lag), ReaderId::Group(filter.clone())))
         });
         // The top of the heap is the selected reader with the lowest lag.
         let mut selected = BinaryHeap::new();

@@ -18,6 +18,8 @@ mod rebuild;
 mod security;
 mod session_cursors;
 mod sessions;
+mod tenant_quotas;
+mod tenants;
 mod upgrade;
 mod wills;
 

@@ -5,6 +5,8 @@
 //! On cores and replicants alike, only [`ClusterView::apply_change`] modifies the tables, so a
 //! replicant that has applied every change has the same view as its core.
 
+use crate::ids::TenantId;
+use crate::quota::TenantRetained;
 use std::borrow::Cow;
 use std::net::IpAddr;
 use std::ops;
@@ -516,7 +518,7 @@ impl ClusterView {
     pub(crate) fn has_room_to_keep(&self, topic: &TopicName, retained: &Retained) -> bool {
         let charge = (&retained.owner, retained.size(topic));
         self.replaced_usage
-            .check(self.quotas(), charge, None)
+            .check(self.quotas(), topic.tenant(), charge, None)
             .is_ok()
     }
 
@@ -562,9 +564,60 @@ impl ClusterView {
             quotas.check(Resource::RetainedMessages, Scope::Ceiling, count)?;
         }
         let size = retained::row_size(topic, message, owner);
+        let tenant = topic.tenant();
+        let growth = size.saturating_sub(replaced.map_or(0, |(_, freed)| freed));
+        self.check_stored(CommandLimit::TenantStoredBytes, tenant, 0, growth)?;
         self.retained_totals
             .usage()
-            .check(quotas, (owner, size), replaced)
+            .check(quotas, tenant, (owner, size), replaced)
+    }
+
+    /// Checks whether `max_stored_bytes` lets a tenant store a further `growth` bytes. A view does
+    /// not know its `client_bytes`, so only a core's check is final.
+    pub(crate) fn check_stored(
+        &self,
+        kind: CommandLimit,
+        tenant: TenantId,
+        client_bytes: u64,
+        growth: u64,
+    ) -> Result<(), Exceeded> {
+        if tenant.is_default() || growth == 0 {
+            return Ok(());
+        }
+        let quota = self.policy().tenants().quotas(tenant).max_stored_bytes;
+        Exceeded::check(kind, quota, || {
+            let stored = self.stored_bytes_of(tenant, client_bytes);
+            stored.saturating_add(growth)
+        })
+    }
+
+    /// What a tenant has stored or reserved in the cluster state.
+    pub(crate) fn stored_bytes_of(&self, tenant: TenantId, client_bytes: u64) -> u64 {
+        let reserved = self.catalog().usage_of(tenant).reserved_bytes();
+        reserved.saturating_add(self.retained_of(tenant).bytes + client_bytes)
+    }
+
+    /// For the default tenant, this visits the others that have any.
+    pub fn retained_of(&self, tenant: TenantId) -> TenantRetained {
+        let usage = self.retained_totals.usage();
+        if !tenant.is_default() {
+            return usage.of_tenant(tenant);
+        }
+        let mut rest = TenantRetained {
+            messages: self.retained_count() as u64,
+            bytes: usage.bytes(),
+        };
+        for other in usage.by_tenant.values() {
+            rest.messages -= other.messages;
+            rest.bytes -= other.bytes;
+        }
+        rest
+    }
+
+    /// The tenants that have a retained message or an object. One may be listed twice.
+    pub fn storing_tenants(&self) -> impl Iterator<Item = TenantId> {
+        let retaining = self.retained_totals.usage().by_tenant.keys().copied();
+        retaining.chain(self.catalog().owners())
     }
 
     pub fn retained_bytes(&self) -> u64 {
@@ -606,19 +659,29 @@ impl ClusterView {
         self.tables.bans.get(subject)
     }
 
-    /// The bans on the ranges that contain `address`, expired or not. Takes two lookups for each
-    /// prefix length that some ban has.
-    pub fn bans_on_address(&self, address: IpAddr) -> impl Iterator<Item = &Ban> {
+    /// The bans on the ranges that contain `address` for a client of `tenant`, expired or not.
+    /// Those of the default tenant apply to all.
+    pub fn bans_on_address(&self, tenant: TenantId, address: IpAddr) -> impl Iterator<Item = &Ban> {
+        let own = (!tenant.is_default()).then_some(tenant);
+        let tenants = own.into_iter().chain([TenantId::DEFAULT]);
+        tenants.flat_map(move |tenant| self.own_bans_on_address(tenant, address))
+    }
+
+    /// Only the tenant's own. Takes two lookups for each prefix length that some ban of it has.
+    pub fn own_bans_on_address(
+        &self,
+        tenant: TenantId,
+        address: IpAddr,
+    ) -> impl Iterator<Item = &Ban> {
         let mut min_prefix_len = 0;
         let candidates = std::iter::from_fn(move || {
-            let from = BanSubject::Address(Cidr::lower_bound(min_prefix_len));
-            let (BanSubject::Address(next), _) = self.tables.bans.range(from..).next()? else {
-                return None;
-            };
+            let from = BanSubject::address(tenant, Cidr::lower_bound(min_prefix_len));
+            let (next, _) = self.tables.bans.range(from..).next()?;
+            let next = next.range().filter(|_| next.tenant() == tenant)?;
             min_prefix_len = next.prefix_len().checked_add(1)?;
             Cidr::containing(address, next.prefix_len())
         });
-        candidates.filter_map(move |range| self.ban(&BanSubject::Address(range)))
+        candidates.filter_map(move |range| self.ban(&BanSubject::address(tenant, range)))
     }
 
     /// Whether a ban that is active at `now` matches the client ID, the user or the address.
@@ -637,11 +700,21 @@ impl ClusterView {
             .iter()
             .flatten()
             .filter_map(|subject| self.ban(subject))
-            .chain(self.bans_on_address(address));
+            .chain(self.bans_on_address(client.tenant(), address));
         bans.any(|ban| !ban.has_expired(now))
     }
 
-    /// Iterates over the bans in order, starting at `subject`.
+    /// Iterates over a tenant's bans in order, starting at `subject`. Visits those of all tenants.
+    pub fn bans_of(
+        &self,
+        tenant: TenantId,
+        subject: Option<&BanSubject>,
+    ) -> impl Iterator<Item = (&BanSubject, &Ban)> {
+        let bans = self.bans_from(subject);
+        bans.filter(move |(subject, _)| subject.tenant() == tenant)
+    }
+
+    /// Iterates over the bans of all tenants in order, starting at `subject`.
     pub fn bans_from(
         &self,
         subject: Option<&BanSubject>,

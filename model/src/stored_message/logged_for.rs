@@ -50,7 +50,8 @@ impl<'a> LoggedFor<'a> {
 
     /// Skips text that is not a filter, which only a faulty node writes.
     pub fn filters(self) -> impl Iterator<Item = TopicFilter> + 'a {
-        self.texts().filter_map(|text| TopicFilter::new(text).ok())
+        self.texts()
+            .filter_map(|text| TopicFilter::stored(text).ok())
     }
 }
 

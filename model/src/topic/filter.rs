@@ -1,6 +1,9 @@
 //! MQTT topic filters, including shared subscriptions: validation and the reference implementation
 //! of matching.
 
+use crate::ids::TenantId;
+use crate::tenant;
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use rkyv::{Archive, Deserialize, Serialize};
@@ -48,6 +51,37 @@ impl TopicFilter {
     /// character.
     pub(crate) fn min_value() -> Self {
         Self(Arc::from("\u{1}"))
+    }
+
+    /// Validates the filter that `tenant` knows as `plain`, and qualifies its pattern. A
+    /// subscription to a stream or queue is not routed, and stays as it is.
+    pub fn in_tenant(tenant: TenantId, plain: &str) -> Result<Self, TopicFilterError> {
+        check(plain)?;
+        if tenant.is_default() || object_topic(plain).is_some() {
+            return Ok(Self(plain.into()));
+        }
+        let (group, pattern) = split_before_pattern(plain);
+        Self::stored([group, &tenant.qualify_topic(pattern)].concat())
+    }
+
+    /// The filter that matches what this plain one does, in all tenants but the default one.
+    pub fn for_all_tenants(&self) -> Result<Self, TopicFilterError> {
+        Self::stored(tenant::pattern_for_all(self.pattern()))
+    }
+
+    /// A subscription to a stream or queue does not show its tenant, which is that of its client.
+    pub fn tenant(&self) -> TenantId {
+        TenantId::of(self.pattern())
+    }
+
+    /// The filter as its tenant knows it.
+    pub fn plain(&self) -> Cow<'_, str> {
+        let (group, pattern) = split_before_pattern(&self.0);
+        match (group, tenant::split(pattern)) {
+            (_, ("", _)) => Cow::Borrowed(&self.0),
+            ("", (_, pattern)) => Cow::Borrowed(pattern),
+            (_, (_, pattern)) => Cow::Owned([group, pattern].concat()),
+        }
     }
 
     /// The group name of a shared subscription, or `None` for a plain one.
@@ -181,6 +215,12 @@ pub(crate) fn check_pattern(pattern: &str) -> Result<(), TopicFilterError> {
 }
 
 fn check(filter: &str) -> Result<(), TopicFilterError> {
+    check_stored(filter)?;
+    let (_, pattern) = split_before_pattern(filter);
+    Ok(text::check_plain(pattern)?)
+}
+
+fn check_stored(filter: &str) -> Result<(), TopicFilterError> {
     text::check(filter)?;
     let Some(shared) = strip_share_prefix(filter) else {
         return check_pattern(filter);
@@ -214,6 +254,12 @@ fn split_share(filter: &str) -> Option<(&str, &str)> {
     strip_share_prefix(filter)?.split_once('/')
 }
 
+/// The `$share/group/` of a valid filter, which may be empty, and its pattern.
+fn split_before_pattern(filter: &str) -> (&str, &str) {
+    let pattern = split_share(filter).map_or(filter, |(_, pattern)| pattern);
+    filter.split_at(filter.len() - pattern.len())
+}
+
 /// Makes an error position relative to the whole filter, as the user wrote it.
 fn shift_error_position(error: TopicFilterError, offset: usize) -> TopicFilterError {
     match error {
@@ -224,7 +270,13 @@ fn shift_error_position(error: TopicFilterError, offset: usize) -> TopicFilterEr
     }
 }
 
-validated_text!(TopicFilter, ArchivedTopicFilter, check, TopicFilterError);
+validated_text!(
+    TopicFilter,
+    ArchivedTopicFilter,
+    check,
+    check_stored,
+    TopicFilterError
+);
 
 #[cfg(test)]
 mod tests {

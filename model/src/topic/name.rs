@@ -6,7 +6,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::text::{self, Text, TextError};
-use crate::validated_text::validated_text;
+use crate::validated_text::{tenant_name, validated_text};
 
 /// A valid topic name: non-empty, free of wildcards and accepted by [`text::check`] (at most 65,535
 /// bytes, no U+0000). Levels may be empty: `/a` has two levels.
@@ -33,6 +33,11 @@ impl TopicName {
 }
 
 fn check(topic: &str) -> Result<(), TopicNameError> {
+    text::check_plain(topic)?;
+    check_stored(topic)
+}
+
+fn check_stored(topic: &str) -> Result<(), TopicNameError> {
     if topic.is_empty() {
         return Err(TopicNameError::Empty);
     }
@@ -44,7 +49,14 @@ fn check(topic: &str) -> Result<(), TopicNameError> {
     }
 }
 
-validated_text!(TopicName, ArchivedTopicName, check, TopicNameError);
+validated_text!(
+    TopicName,
+    ArchivedTopicName,
+    check,
+    check_stored,
+    TopicNameError
+);
+tenant_name!(TopicName, check, qualify_topic, TopicNameError);
 
 #[cfg(test)]
 mod tests {

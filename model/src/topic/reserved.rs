@@ -1,6 +1,8 @@
 //! The prefixes that are not ordinary topics. Used in any other way than intended, they would match
 //! nothing, and a client would never find out why.
 
+use crate::tenant;
+
 /// For subscriptions to a stream.
 pub const STREAM_PREFIX: &str = "$stream/";
 /// For subscriptions to a queue.
@@ -20,9 +22,10 @@ const RESERVED_PREFIXES: [&str; 5] = [
     EXCLUSIVE_PREFIX,
 ];
 
-/// The reserved prefix of a topic name or filter, if it has one.
+/// The reserved prefix of a topic name or pattern, plain or stored, if it has one.
 #[inline]
 pub fn reserved_prefix(topic: &str) -> Option<&'static str> {
+    let topic = tenant::plain(topic);
     if !topic.starts_with('$') {
         return None;
     }

@@ -4,6 +4,7 @@
 //! of distinct shapes and not on the number of filters. There are few *simple* shapes, which
 //! therefore need no limit. The number of *complex* ones in use is subject to a quota.
 
+use crate::tenant;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
@@ -28,6 +29,8 @@ pub struct Shape {
     ends_with_hash: bool,
     /// The indexes of the `+` levels, in ascending order.
     plus_levels: Vec<usize>,
+    /// The first levels name a tenant. They do not count towards the shape's complexity.
+    is_qualified: bool,
 }
 
 /// Whether `pattern` has a wildcard and more than [`MAX_SHALLOW_LEVELS`] levels before any `#`.
@@ -46,6 +49,7 @@ impl Shape {
             levels: 0,
             ends_with_hash: pattern.ends_with('#'),
             plus_levels: Vec::new(),
+            is_qualified: tenant::is_qualified(pattern),
         };
         for level in pattern.split('/').filter(|level| *level != "#") {
             if level == "+" {
@@ -63,9 +67,11 @@ impl Shape {
     }
 
     pub fn is_complex(&self) -> bool {
-        let is_single_run = self.levels <= MAX_SINGLE_RUN_LEVELS
+        let prefix_levels = usize::from(self.is_qualified) * tenant::PREFIX_LEVELS;
+        let levels = self.levels.saturating_sub(prefix_levels);
+        let is_single_run = levels <= MAX_SINGLE_RUN_LEVELS
             && self.plus_levels.windows(2).all(|run| run[0] + 1 == run[1]);
-        self.levels > MAX_SHALLOW_LEVELS && !self.plus_levels.is_empty() && !is_single_run
+        levels > MAX_SHALLOW_LEVELS && !self.plus_levels.is_empty() && !is_single_run
     }
 
     /// Replaces `pattern` with the only pattern of this deep shape that matches `topic`. Returns
@@ -82,7 +88,7 @@ impl Shape {
             ends.len() == self.levels || self.ends_with_hash && ends.len() > self.levels;
         // A leading wildcard does not match the `$` topics.
         let is_reserved = self.plus_levels.first() == Some(&0) && topic.starts_with('$');
-        if !has_levels || is_reserved {
+        if !has_levels || is_reserved || self.is_qualified != tenant::is_qualified(topic) {
             return false;
         }
         pattern.clear();

@@ -5,6 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io;
+use std::net::SocketAddr;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::time::Duration;
 
@@ -104,13 +105,35 @@ pub struct Connection {
 impl Connection {
     /// Connects and waits for the CONNACK. The fields of `connect` must fit into MQTT strings.
     pub async fn open(endpoint: &Endpoint, connect: Connect<'_>) -> Result<Self, Error> {
+        Self::open_in_time(endpoint, None, connect).await
+    }
+
+    /// Like [`Self::open`], but connects only to these addresses of the endpoint's host.
+    pub async fn open_at(
+        endpoint: &Endpoint,
+        addresses: &[SocketAddr],
+        connect: Connect<'_>,
+    ) -> Result<Self, Error> {
+        Self::open_in_time(endpoint, Some(addresses), connect).await
+    }
+
+    async fn open_in_time(
+        endpoint: &Endpoint,
+        addresses: Option<&[SocketAddr]>,
+        connect: Connect<'_>,
+    ) -> Result<Self, Error> {
         // Boxed, because the state of a TLS handshake is large.
-        let opened = timeout(CONNECT_TIMEOUT, Box::pin(Self::connect(endpoint, connect))).await;
+        let connecting = Box::pin(Self::connect(endpoint, addresses, connect));
+        let opened = timeout(CONNECT_TIMEOUT, connecting).await;
         opened.map_err(|_| timed_out(&format!("a CONNACK from {endpoint}")))?
     }
 
-    async fn connect(endpoint: &Endpoint, mut connect: Connect<'_>) -> Result<Self, Error> {
-        let (reader, writer) = tokio::io::split(endpoint.open().await?);
+    async fn connect(
+        endpoint: &Endpoint,
+        addresses: Option<&[SocketAddr]>,
+        mut connect: Connect<'_>,
+    ) -> Result<Self, Error> {
+        let (reader, writer) = tokio::io::split(endpoint.open(addresses).await?);
         let mut connection = Self {
             reader,
             writer,

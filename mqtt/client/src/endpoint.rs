@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use rustls::ClientConfig;
@@ -30,9 +31,16 @@ impl fmt::Display for Endpoint {
 }
 
 impl Endpoint {
-    pub(crate) async fn open(&self) -> Result<Box<dyn Stream>, Error> {
+    /// Resolves the host, unless it is given its `addresses`.
+    pub(crate) async fn open(
+        &self,
+        addresses: Option<&[SocketAddr]>,
+    ) -> Result<Box<dyn Stream>, Error> {
         let host = self.host.trim_matches(['[', ']']);
-        let stream = TcpStream::connect((host, self.port)).await;
+        let stream = match addresses {
+            Some(addresses) => TcpStream::connect(addresses).await,
+            None => TcpStream::connect((host, self.port)).await,
+        };
         let stream = stream.map_err(|error| Error::Connect(self.to_string(), error))?;
         // Best effort: this only lowers the latency.
         let _ = stream.set_nodelay(true);

@@ -1,6 +1,9 @@
 //! CONNECT negotiation: validates a client's request against the broker's limits, derives the
 //! session parameters and builds the CONNACK.
 
+use quorate_model::ids::TenantId;
+use quorate_model::tenant::PREFIX_BYTES;
+use quorate_model::text::MAX_TEXT_BYTES;
 use std::num::NonZeroU16;
 
 use quorate_model::retained::QoS;
@@ -136,7 +139,9 @@ pub enum ConnectRefusal {
     NoClientId,
     #[error("client ID is longer than {limit} bytes")]
     ClientIdTooLong { limit: usize },
-    #[error("client ID is reserved: it names a shared subscription or starts with $SYS/events/")]
+    #[error(
+        "client ID is reserved: it names a shared subscription, or has the prefix of events or tenants"
+    )]
     ReservedClientId,
     #[error("will QoS exceeds the broker's maximum QoS")]
     WillQoS,
@@ -176,7 +181,10 @@ impl ConnectParams {
         let mut overrides = ConnAckOverrides::default();
         let client_id = match ClientId::new(connect.client_id) {
             Ok(client_id) => client_id,
-            // The codec has already validated the string, so an error means that the ID is empty.
+            // The codec has already validated the string, so only its prefix can be at fault.
+            Err(_) if !connect.client_id.is_empty() => {
+                return Err(ConnectRefusal::ReservedClientId);
+            }
             Err(_) if may_assign_client_id(connect) => {
                 overrides.assigned_client_id = true;
                 generate_id()
@@ -211,6 +219,21 @@ impl ConnectParams {
         })
     }
 
+    /// Qualifies the client ID and the will's topic, once the client's tenant is known.
+    pub fn enter_tenant(&mut self, tenant: TenantId) -> Result<(), ConnectRefusal> {
+        if tenant.is_default() {
+            return Ok(());
+        }
+        let limit = MAX_TEXT_BYTES - PREFIX_BYTES;
+        let client_id = ClientId::in_tenant(tenant, self.client_id.as_str());
+        self.client_id = client_id.map_err(|_| ConnectRefusal::ClientIdTooLong { limit })?;
+        if let Some(will) = &mut self.will {
+            let topic = TopicName::in_tenant(tenant, will.message().topic());
+            will.set_topic(&topic.map_err(|_| ConnectRefusal::WillTopic)?);
+        }
+        Ok(())
+    }
+
     /// Builds the CONNACK that accepts the connection.
     pub fn connack<'a>(
         &'a self,
@@ -227,9 +250,7 @@ impl ConnectParams {
                 maximum_qos: limits.max_qos,
                 retain_available: limits.retain_available,
                 maximum_packet_size: limits.max_packet_bytes.try_into().ok(),
-                assigned_client_id: overrides
-                    .assigned_client_id
-                    .then(|| self.client_id.as_str()),
+                assigned_client_id: overrides.assigned_client_id.then(|| self.client_id.plain()),
                 topic_alias_maximum: limits.topic_alias_maximum,
                 wildcard_subscriptions: limits.wildcard_subscriptions,
                 shared_subscriptions: limits.shared_subscriptions,

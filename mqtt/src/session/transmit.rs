@@ -1,6 +1,7 @@
 //! Writes a single PUBLISH to a client, applying message expiry, the client's Maximum Packet Size
-//! and topic aliases.
+//! and topic aliases. This is where a topic loses the prefix of its tenant.
 
+use quorate_model::tenant;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
@@ -67,7 +68,7 @@ impl<O: Outbox> SendContext<'_, O> {
         }
         let topic = match delivery.source.lease() {
             Some(lease) => lease.delivery_topic(message.topic),
-            None => Cow::Borrowed(message.topic),
+            None => Cow::Borrowed(tenant::plain(message.topic)),
         };
         let mut head = PublishHead {
             version: negotiated.version,

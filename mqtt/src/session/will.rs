@@ -37,6 +37,11 @@ impl Will {
         }
     }
 
+    pub(super) fn set_topic(&mut self, topic: &TopicName) {
+        let old = &self.message;
+        self.message = Message::new(*old.meta(), topic.as_str(), old.properties(), old.payload());
+    }
+
     pub const fn message(&self) -> &Message {
         &self.message
     }
@@ -45,7 +50,7 @@ impl Will {
     /// publish it if this one fails. The caller adds the author.
     pub fn to_stored(&self, session_expiry_s: u32) -> StoredWill {
         let message = &self.message;
-        let Ok(topic) = TopicName::new(message.topic()) else {
+        let Ok(topic) = TopicName::stored(message.topic()) else {
             panic!(
                 "will topic {:?} should have been validated at CONNECT",
                 message.topic()

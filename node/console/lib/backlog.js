@@ -1,13 +1,13 @@
 /** The waiting messages and dead letters of a queue or sink, and the dead letters of a source. */
 
 import { present } from './assert.js';
-import { clientLink, mono, muted, prose, relativeTime } from './components.js';
+import { mono, muted, prose, relativeTime } from './components.js';
 import { confirmDialog, formDialog } from './dialog.js';
 import { h } from './dom.js';
 import { button, removeButton, segmented } from './form.js';
 import { NONE, count, plural } from './format.js';
 import { MAX_PAGE_SIZE, segment } from './http.js';
-import { CONTENT_COLUMNS, viewButton } from './messages.js';
+import { CONTENT_COLUMNS, publisherLink, viewButton } from './messages.js';
 import { untilComplete } from './publishers.js';
 import { param, setParams } from './router.js';
 import { api, isAdmin } from './session.js';
@@ -37,7 +37,7 @@ const VIEWS = [
 const COLUMNS = [
   column('Stored', (message) => relativeTime(message.time)),
   ...CONTENT_COLUMNS,
-  column('Publisher', (message) => clientLink(message.client)),
+  column('Publisher', publisherLink),
 ];
 
 /** How long the browser has to start a download. */

@@ -11,7 +11,8 @@ import {
   printableLines,
 } from './format.js';
 import { icon } from './icons.js';
-import { href } from './router.js';
+import { href, tenantHref } from './router.js';
+import { isConfined } from './session.js';
 
 /** @import { Child } from './dom.js' */
 /** @import { Failure } from './http.js' */
@@ -24,6 +25,8 @@ import { href } from './router.js';
  * @typedef {[label: string, value: Child] | Falsy} Fact
  * @typedef {{label: string, value: Child, detail?: Child}} Tile
  */
+
+const NEARLY_FULL_PERCENT = 80;
 
 /**
  * Shows text that a client or an operator chose: on one line, isolated and bounded.
@@ -84,6 +87,18 @@ export function link(path, params, ...content) {
 }
 
 /**
+ * Like `link`, to a page of any tenant.
+ *
+ * @param {string} tenant
+ * @param {string} path
+ * @param {Params} params
+ * @param {...Child} content
+ */
+export function tenantLink(tenant, path, params, ...content) {
+  return h('a', { href: tenantHref(tenant, path, params) }, content);
+}
+
+/**
  * @param {string} label
  * @param {IconName} iconName
  * @param {string} path
@@ -100,7 +115,8 @@ export function clientLink(id) {
 
 /** @param {string | Falsy} name */
 export function nodeLink(name) {
-  return name ? link('/node', { name }, untrusted(name)) : muted(NONE);
+  if (!name || isConfined()) return untrusted(name);
+  return link('/node', { name }, untrusted(name));
 }
 
 /**
@@ -182,6 +198,16 @@ export function tiles(entries) {
   const tile = ({ label, value, detail }) =>
     h('div.tile', h('dt', label), h('dd.tile-value', value), h('dd.muted', detail));
   return h('dl.tiles', entries.map(tile));
+}
+
+/**
+ * @param {Maybe<number>} used
+ * @param {number} limit
+ */
+export function usageBar(used, limit) {
+  const percent = limit > 0 ? Math.min((100 * (used ?? 0)) / limit, 100) : 100;
+  const tone = percent >= NEARLY_FULL_PERCENT ? 'warn' : 'info';
+  return h('span.usage-bar', { class: tone }, h('i', { style: { width: `${percent}%` } }));
 }
 
 /**

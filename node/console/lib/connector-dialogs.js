@@ -9,8 +9,8 @@ import { field, foldedFields, segmented, valuesOf } from './form.js';
 import { capitalise } from './format.js';
 import { ApiError, segment } from './http.js';
 import {
-  DEFAULTS,
   changedValues,
+  defaultValues,
   formValues,
   limitFields,
   nameField,
@@ -21,8 +21,9 @@ import {
   topicsField,
 } from './object-dialogs.js';
 import { ruleField, selectMistake } from './rule-field.js';
-import { api } from './session.js';
+import { api, currentTenant } from './session.js';
 import { backlogFields } from './sink-edits.js';
+import { hasTenants } from './tenant-selector.js';
 import { toast } from './toast.js';
 
 /** @import { Child } from './dom.js' */
@@ -52,7 +53,7 @@ const PAUSE_EFFECTS = {
 
 /** @param {Direction} kind */
 export function createConnector(kind) {
-  connectorDialog(kind, DEFAULTS[kind], {
+  connectorDialog(kind, defaultValues(kind), {
     title: `Create ${kind}`,
     action: 'Create',
     send: ({ no_test }, settings) => api.post(`${kind}s`, settings, { query: { no_test } }),
@@ -218,11 +219,17 @@ function sinkFields(initial, rule) {
   const fields = { topics: topicsField(initial.topics, { required: false, hint }), rule };
   const selected = initial.sql ? 'rule' : 'topics';
   const slot = h('div', fields[selected]);
+  const canSpanTenants = !initial.name && !currentTenant() && hasTenants();
   /** @param {'topics' | 'rule'} choice */
   const select = (choice) => slot.replaceChildren(fields[choice]);
   return [
     h('div', segmented('How to select messages', SELECTIONS, selected, select)),
     slot,
+    canSpanTenants &&
+      field('all_tenants', 'All tenants', {
+        type: 'checkbox',
+        hint: 'Captures these topics in every tenant. Not with a stream. Cannot be changed later.',
+      }),
     !initial.stream && partitionsField(initial, PARTITIONS_HINT),
     !initial.name &&
       foldedFields('Backfill and replay', [

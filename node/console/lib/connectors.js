@@ -135,6 +135,7 @@ function settingsCard(object) {
     facts([
       ['URL', mono(connector.url)],
       topics.length > 0 && ['Topic filters', inline(topics.map(mono))],
+      object.all_tenants && ['Captures in', 'All tenants'],
       ...options,
       ...directionFacts(object),
       ['Created', absoluteTime(created)],

@@ -11,25 +11,30 @@ import { toast } from './toast.js';
 
 /**
  * @param {string} title
- * @param {(close: () => void) => Child} render Returns the content.
+ * @param {(close: () => void, signal: AbortSignal) => Child} render Returns the content. The signal
+ *   aborts when the dialog closes.
  * @param {object} [options]
  * @param {boolean} [options.wide]
  * @param {boolean} [options.escapable] Whether the Escape key closes the dialog.
  */
 export function openDialog(title, render, { wide = false, escapable = true } = {}) {
+  const lifetime = new AbortController();
   const close = () => dialog.close();
   /** @type {Props} */
   const attributes = {
     class: wide && 'wide',
     'aria-label': title,
     oncancel: (event) => void (escapable || event.preventDefault()),
-    onclose: () => dialog.remove(),
+    onclose() {
+      lifetime.abort();
+      dialog.remove();
+    },
   };
   const dialog = h(
     'dialog',
     attributes,
     h('h2', title),
-    render(close),
+    render(close, lifetime.signal),
     // Last, so that the first control of the content gets the focus.
     h('div.dialog-close', iconButton('Close', 'close', close)),
   );

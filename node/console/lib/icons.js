@@ -19,6 +19,7 @@ const PATHS = {
   bars: 'M4 6h16M4 12h11M4 18h6',
   bell: 'M4 17h16l-2-3V9a6 6 0 0 0-12 0v5zM10 21h4',
   bookmark: 'M6 4h12v17l-6-4.5-6 4.5z',
+  building: 'M3 21h18M5 21V4h10v17M15 10h4v11M9 8h2M9 12h2M9 16h2',
   chevron: 'M9 6l6 6-6 6',
   chip: 'M6 6h12v12H6zM10 10h4v4h-4zM9 3v3M15 3v3M9 18v3M15 18v3M3 9h3M3 15h3M18 9h3M18 15h3',
   close: 'M6 6l12 12M18 6L6 18',

@@ -106,11 +106,11 @@ function chain(settings, auth, users) {
 
   // Every client then has a certificate, and so is never anonymous.
   if (verify === 'required' && steps.includes('certificate')) return { steps, anonymous: false };
-  const explicit = [settings.allow_anonymous, auth.allow_anonymous].find(
-    (value) => value !== 'auto',
-  );
+  const hasTenant = (settings.tenant ?? 'default') !== 'default';
+  const inherited = hasTenant && auth.allow_anonymous ? 'auto' : auth.allow_anonymous;
+  const explicit = [settings.allow_anonymous, inherited].find((value) => value !== 'auto');
   const isProtected = [...certificate, ...named, ...external].length > 0 || Boolean(auth.file);
-  const automatic = isProtected || users > 0 ? false : 'auto';
+  const automatic = isProtected || (users > 0 && !hasTenant) ? false : 'auto';
   return { steps, anonymous: explicit ?? automatic };
 }
 

@@ -2,6 +2,7 @@
 
 import {
   absoluteTime,
+  badge,
   clientLink,
   codeBlock,
   facts,
@@ -10,6 +11,8 @@ import {
   muted,
   prose,
   relativeTime,
+  tenantLink,
+  untrusted,
 } from './components.js';
 import { openDialog } from './dialog.js';
 import { h } from './dom.js';
@@ -24,11 +27,23 @@ import { column } from './table.js';
 
 /** @type {Column<Api.StoredMessageInfo>[]} */
 export const CONTENT_COLUMNS = [
-  column('Topic', (message) => mono(message.topic)),
+  column('Topic', ({ tenant, topic }) =>
+    tenant ? inline(badge(tenant), mono(topic)) : mono(topic),
+  ),
   column('Payload', ({ decoded, payload }) =>
     muted(decoded ? mono(decoded) : payloadPreview(payload)),
   ),
 ];
+
+/**
+ * In a sink over all tenants, the client can belong to another tenant than the page.
+ *
+ * @param {Api.StoredMessageInfo} message
+ */
+export function publisherLink({ tenant, client }) {
+  if (!tenant || !client) return clientLink(client);
+  return tenantLink(tenant, '/client', { id: client }, untrusted(client));
+}
 
 /**
  * Opens a message of a stream, queue or sink, or a delayed one.
@@ -51,9 +66,11 @@ export function viewButton(message) {
  * @param {Api.StoredMessageInfo} message
  * @returns {Fact[]}
  */
-function storageFacts({ client, time, retain, due, attempts, reason }) {
+function storageFacts(message) {
+  const { tenant, client, time, retain, due, attempts, reason } = message;
   return [
-    client && ['Client', clientLink(client)],
+    tenant && ['Tenant', untrusted(tenant)],
+    client && ['Client', publisherLink(message)],
     retain && ['Retain', 'Yes'],
     ['Stored', absoluteTime(time)],
     due && ['Due', absoluteTime(due)],

@@ -8,7 +8,7 @@ import { capitalise, plural } from './format.js';
 import { segment } from './http.js';
 import { partitionCount } from './partitions.js';
 import { href } from './router.js';
-import { api } from './session.js';
+import { api, currentTenant } from './session.js';
 import { toast } from './toast.js';
 
 /** @import { FieldSpec } from './form.js' */
@@ -21,7 +21,7 @@ import { toast } from './toast.js';
 /**
  * @typedef {'max_bytes' | 'max_age' | 'overflow' | 'alarm_age'} Limit
  * @typedef {'ack_timeout' | 'backoff' | 'max_backoff'} Retry
- * @typedef {'ordered' | 'original_topics'} Flag
+ * @typedef {'ordered' | 'original_topics' | 'all_tenants'} Flag
  * @typedef {'stream' | 'start'} Input
  * @typedef {Limit | Retry | 'name' | Flag | 'url' | 'sql' | 'options' | Input} Verbatim
  * @typedef {{topics?: string, max_attempts?: string, prefetch?: string, partitions?: string}} Unparsed
@@ -34,13 +34,14 @@ export const OVERFLOW_LABELS = { 'drop-oldest': 'Drop oldest', refuse: 'Refuse n
 
 const SIZE_UNITS = ['B', 'KB', 'MB', 'GB'];
 const MAX_PARTITIONS = 32;
+const OPTIONAL = { required: false, placeholder: 'Default' };
 
 /**
  * The initial values of a new object's form.
  *
  * @type {Record<Api.ObjectType, InitialValues>}
  */
-export const DEFAULTS = {
+const DEFAULTS = {
   stream: { max_bytes: '1GB', max_age: '7d', overflow: 'drop-oldest' },
   queue: {
     max_bytes: '1GB',
@@ -55,9 +56,19 @@ export const DEFAULTS = {
     alarm_age: '15m',
   },
   // The node chooses `overflow`, because its default depends on the cluster version.
-  sink: { max_bytes: '1GB', max_age: 'off', alarm_age: '15m', partitions: 1 },
+  sink: { max_bytes: '1GB', max_age: 'off', alarm_age: '15m', partitions: 1, all_tenants: false },
   source: { max_bytes: '1GB', max_age: 'off', overflow: 'refuse' },
 };
+
+/**
+ * In a tenant, the node chooses the size limit, because its default depends on the storage quota.
+ *
+ * @param {Api.ObjectType} kind
+ * @returns {InitialValues}
+ */
+export function defaultValues(kind) {
+  return currentTenant() ? { ...DEFAULTS[kind], max_bytes: undefined } : DEFAULTS[kind];
+}
 
 /**
  * The object's path in the API.
@@ -76,7 +87,7 @@ export function createObject(kind) {
     title: `Create ${kind}`,
     fields: [
       nameField(),
-      settingFields(kind, DEFAULTS[kind]),
+      settingFields(kind, defaultValues(kind)),
       kind === 'queue' &&
         field('ordered', "Keep each publisher's order", {
           type: 'checkbox',
@@ -252,7 +263,7 @@ export function limitFields(kind, values) {
   if (!hasPolicy) policies.unshift(['', 'Default']);
   return [
     fieldRow(
-      setting('max_bytes', 'Size limit'),
+      setting('max_bytes', 'Size limit', values.max_bytes ? {} : OPTIONAL),
       setting('overflow', 'When full', { options: policies, required: hasPolicy }),
       setting('max_age', 'Age limit'),
       kind === 'sink' && setting('alarm_age', 'Alarm age'),
@@ -280,13 +291,14 @@ export function limitFields(kind, values) {
 }
 
 /** @param {SettingValues} values */
-export function toSettings({ topics, max_attempts, prefetch, partitions, ...rest }) {
+export function toSettings({ topics, max_bytes, max_attempts, prefetch, partitions, ...rest }) {
   return {
     ...rest,
     topics: topics
       ?.split('\n')
       .map((line) => line.trim())
       .filter(Boolean),
+    max_bytes: max_bytes || undefined,
     max_attempts: max_attempts ? Number(max_attempts) : undefined,
     prefetch: prefetch ? Number(prefetch) : undefined,
     partitions: partitions ? Number(partitions) : undefined,
@@ -298,7 +310,7 @@ export function toSettings({ topics, max_attempts, prefetch, partitions, ...rest
  *
  * @param {number} size
  */
-function exactSize(size) {
+export function exactSize(size) {
   const power = SIZE_UNITS.findLastIndex((_, index) => size % 1024 ** index === 0);
   return `${size / 1024 ** power}${SIZE_UNITS[power]}`;
 }

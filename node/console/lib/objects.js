@@ -12,8 +12,10 @@ import {
   notice,
   prose,
   status,
+  tenantLink,
   tiles,
   untrusted,
+  usageBar,
 } from './components.js';
 import { h, patch } from './dom.js';
 import { addButton, button } from './form.js';
@@ -28,7 +30,7 @@ import {
 import { partitionsCard } from './partitions.js';
 import { faultNotice, publisherCards, purgePublisher } from './publishers.js';
 import { Resource, live, orNull } from './resource.js';
-import { param } from './router.js';
+import { DEFAULT_TENANT, param } from './router.js';
 import { api, isAdmin } from './session.js';
 import { column, countColumn, endpoint, list, paged, searchField } from './table.js';
 
@@ -58,7 +60,6 @@ import { column, countColumn, endpoint, list, paged, searchField } from './table
  * @property {(path: `${K}s/{}`) => Child} [browser] Called once, when the object is known to exist.
  */
 
-const NEARLY_FULL_PERCENT = 80;
 const OBJECT_ALARMS = [
   'object_full',
   'object_filling',
@@ -227,11 +228,12 @@ async function loadObject(path, request) {
 export function objectAlarmLinks(alarm, summary) {
   if (alarm === 'delayed_quota_full') return [link('/delayed', {}, 'Show delayed messages')];
   if (!OBJECT_ALARMS.includes(alarm) && !BACKLOG_ALARMS.includes(alarm)) return [];
-  // An alarm names its object only in the summary.
-  const [, kind, name] = summary.match(/^The (stream|queue|sink|source) "([^"]+)"/) ?? [];
+  // An alarm names its object only in the summary, as `NAME` or `TENANT:NAME`.
+  const subject = /^The (stream|queue|sink|source) "(?:([^":]+):)?([^"]+)"/;
+  const [, kind, tenant = DEFAULT_TENANT, name] = summary.match(subject) ?? [];
   if (name) {
     const view = alarm === 'object_dead_letters' ? 'dead-letters' : '';
-    return [link(`/${kind}`, { name, view }, `Show ${kind}`)];
+    return [tenantLink(tenant, `/${kind}`, { name, view }, `Show ${kind}`)];
   }
   const lists = BACKLOG_ALARMS.includes(alarm)
     ? ['queues', 'sinks']
@@ -295,12 +297,10 @@ function sizeLimit({ cap_bytes, max_bytes }) {
 /** @param {Api.ObjectInfo} object */
 function usage(object) {
   const { stats, cap_bytes, max_bytes } = object;
-  const percent = Math.min((100 * (stats?.bytes ?? 0)) / (cap_bytes ?? max_bytes), 100);
-  const tone = percent >= NEARLY_FULL_PERCENT ? 'warn' : 'info';
   return h(
     'span.usage',
     h('span', bytes(stats?.bytes), muted(` of ${sizeLimit(object)}`)),
-    h('span.usage-bar', { class: tone }, h('i', { style: { width: `${percent}%` } })),
+    usageBar(stats?.bytes, cap_bytes ?? max_bytes),
   );
 }
 

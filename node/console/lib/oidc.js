@@ -8,7 +8,7 @@ import { anonymous, logInWithKey } from './session.js';
 
 const STORAGE_KEY = 'quorate.oidc';
 
-/** @typedef {{ticket: string, state: ?string, hash: string}} PendingLogin */
+/** @typedef {{ticket: string, state: ?string, search: string, hash: string}} PendingLogin */
 
 /** Returns the provider, or null if there is none or the node cannot tell. */
 export async function findProvider() {
@@ -18,8 +18,9 @@ export async function findProvider() {
 
 export async function goToProvider() {
   const { url, ticket } = await anonymous.post('login/oidc/start');
+  const state = new URL(url).searchParams.get('state');
   /** @type {PendingLogin} */
-  const pending = { ticket, state: new URL(url).searchParams.get('state'), hash: location.hash };
+  const pending = { ticket, state, search: location.search, hash: location.hash };
   sessionStorage.setItem(STORAGE_KEY, JSON.stringify(pending));
   location.assign(url);
 }
@@ -36,7 +37,8 @@ export async function finishLogin() {
   /** @type {?PendingLogin} */
   const pending = JSON.parse(sessionStorage.getItem(STORAGE_KEY) ?? 'null');
   sessionStorage.removeItem(STORAGE_KEY);
-  history.replaceState(null, '', `${location.pathname}${pending?.hash || '#/'}`);
+  const page = `${pending?.search ?? ''}${pending?.hash || '#/'}`;
+  history.replaceState(null, '', `${location.pathname}${page}`);
   // The node checks this too, but the text of a forged error must not be shown.
   if (pending?.state !== state) {
     throw new ApiError(401, 'this login was not started in this tab', 'start it again');

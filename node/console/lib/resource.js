@@ -1,8 +1,10 @@
 /** Polled data, and the regions of a page that show it. */
 
-import { errorNotice, link, notice } from './components.js';
+import { errorNotice, notice, tenantLink } from './components.js';
 import { h, patch } from './dom.js';
 import { ago } from './format.js';
+import { DEFAULT_TENANT } from './router.js';
+import { isConfined } from './session.js';
 
 /** @import { Child } from './dom.js' */
 /** @import { Failure } from './http.js' */
@@ -143,11 +145,18 @@ export function resourceView(resource, render) {
 }
 
 function quorumNotice() {
+  if (isConfined()) {
+    return notice(
+      'warn',
+      'Temporarily unavailable',
+      'The data appears here when the node recovers.',
+    );
+  }
   return notice(
     'warn',
     'Not available without a quorum',
     "This node cannot confirm that your access is still valid, so it shows only the cluster's ",
-    link('/', {}, 'health'),
+    tenantLink(DEFAULT_TENANT, '/', {}, 'health'),
     '. The data appears here when the quorum returns. If other nodes have one, use their console.',
   );
 }

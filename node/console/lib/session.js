@@ -1,10 +1,27 @@
 /** The operator's API key. It lives in sessionStorage, and open tabs hand it to new ones. */
 
 import { ApiError, request } from './http.js';
+import { selectedTenant } from './router.js';
 
-/** @import { BodyCall, Method, QueryCall } from '../types.js' */
+/** @import { BodyCall, ClusterWide, Method, QueryCall } from '../types.js' */
 
 const HANDOVER_TIMEOUT_MS = 250;
+
+/**
+ * The first segments of the paths that refuse the parameter `tenant`.
+ *
+ * @type {Record<ClusterWide, true>}
+ */
+const CLUSTER_WIDE = {
+  audit: true,
+  backup: true,
+  cluster: true,
+  config: true,
+  login: true,
+  node: true,
+  tenants: true,
+  tokens: true,
+};
 
 // Consoles behind one proxy share an origin, but not their keys.
 const storageKey = `quorate.key:${location.pathname}`;
@@ -24,6 +41,16 @@ export let identity = null;
 
 export function isAdmin() {
   return identity?.role === 'admin';
+}
+
+/** Whether the key belongs to a tenant. It is then refused whatever concerns the whole cluster. */
+export function isConfined() {
+  return Boolean(identity?.tenant);
+}
+
+/** The tenant on which the pages act, or null for the default one. */
+export function currentTenant() {
+  return identity?.tenant ?? selectedTenant();
 }
 
 /** @param {(error?: Error) => void} listener Called after every login and logout. */
@@ -109,8 +136,11 @@ tabs.addEventListener('message', ({ data }) => {
  */
 async function authenticated(method, path, options) {
   const usedKey = key;
+  const isScoped = !Object.hasOwn(CLUSTER_WIDE, path.split('/', 1)[0]);
+  const tenant = options?.query?.tenant || (isScoped ? currentTenant() : null);
+  const query = { ...options?.query, tenant };
   try {
-    return await request(method, path, { ...options, key });
+    return await request(method, path, { ...options, query, key });
   } catch (error) {
     if (isUnauthorised(error) && key && key === usedKey) expireSession();
     throw error;
@@ -140,7 +170,10 @@ function withKey(key) {
   return typedClient((method, path, options) => request(method, path, { ...options, key }));
 }
 
-/** The admin API, called with the operator's key. Paths are relative to `/api/v1/`. */
+/**
+ * The admin API, called with the operator's key. Paths are relative to `/api/v1/`. A request acts on
+ * the current tenant, unless its query names another.
+ */
 export const api = typedClient(authenticated);
 
 /** The admin API, called without a key. Only logins accept that. */

@@ -9,12 +9,13 @@ import { ago, printable } from './format.js';
 import { health, onHealthChange } from './health.js';
 import { sawStaleResponse } from './http.js';
 import { icon } from './icons.js';
+import { Resource } from './resource.js';
 import { href } from './router.js';
-import { identity, isAdmin, logOut } from './session.js';
+import { api, currentTenant, identity, isAdmin, isConfined, logOut } from './session.js';
+import { tenantSelector } from './tenant-selector.js';
 import { toggleTheme } from './theme.js';
 
 /** @import { Page, Route, RouteGroup } from '../routes.js' */
-/** @import { Resource } from './resource.js' */
 
 const UNKNOWN_HEALTH = /** @type {const} */ ({ label: 'Unknown', tone: 'bad' });
 
@@ -33,6 +34,9 @@ export function createShell(groups, signal) {
   const summary = h('div.cluster-summary');
   const banner = h('div.banner', { role: 'status', 'aria-label': 'Cluster status' });
   const main = h('main', { id: 'main', tabindex: -1 });
+  /** Where another tenant opens, because it does not have what a detail page shows. */
+  let listPath = '/';
+  const selector = !isConfined() && tenantSelector(signal, () => listPath);
 
   /** @param {boolean} isOpen */
   function showMenu(isOpen) {
@@ -60,16 +64,22 @@ export function createShell(groups, signal) {
   menuButton.classList.add('menu-button');
   navigation.onclick = ({ target }) =>
     target instanceof Element && target.closest('a') && showMenu(false);
-  onHealthChange(() => {
-    patch(summary, clusterSummary(topology));
-    patch(banner, clusterWarning(topology));
-  }, signal);
+  if (isConfined()) {
+    patch(summary, icon('building'), h('strong', untrusted(currentTenant())));
+    const contact = new Resource(signal, (request) => api.get('whoami', {}, request));
+    contact.subscribe(() => patch(banner, nodeWarning(contact)), signal);
+  } else {
+    onHealthChange(() => {
+      patch(summary, clusterSummary(topology));
+      patch(banner, nodeWarning(topology) ?? clusterWarning(topology));
+    }, signal);
+  }
 
   const element = h(
     'div.shell',
     { onkeydown: (event) => void (event.key === 'Escape' && showMenu(false)) },
     h('a.skip-link', { href: '#main', onclick: skipToContent }, 'Skip to content'),
-    h('header.topbar', menuButton, summary, account()),
+    h('header.topbar', menuButton, summary, selector, account()),
     sidebar,
     h('div.workspace', banner, main),
   );
@@ -84,8 +94,10 @@ export function createShell(groups, signal) {
   function show(route, subject, page) {
     const isFirstPage = !main.hasChildNodes();
     const current = route.parent ?? route;
-    const titles = [subject && printable(subject, 60), route.title, 'Quorate'];
-    document.title = titles.filter(Boolean).join(' · ');
+    const tenant = !current.isClusterWide && currentTenant();
+    const titles = [subject, route.title, tenant, 'Quorate'].filter(Boolean);
+    document.title = titles.map((title) => printable(title, 60)).join(' · ');
+    listPath = current.isClusterWide ? '/' : current.path;
     patch(
       navigation,
       link('/', {}, logo()),
@@ -118,7 +130,9 @@ function navGroup({ title, routes }, current) {
  * @param {string | undefined} subject
  * @param {Page} page
  */
-function pageHeader({ title, parent }, subject, { description, actions }) {
+function pageHeader(route, subject, { description, actions }) {
+  const { title, parent } = route;
+  const ignoresTenant = currentTenant() && (parent ?? route).isClusterWide;
   return h(
     'div.page-header',
     h(
@@ -126,6 +140,7 @@ function pageHeader({ title, parent }, subject, { description, actions }) {
       parent && h('a.back-link', { href: href(parent.path) }, icon('back'), parent.title),
       h('h1', { tabindex: -1 }, subject ? untrusted(subject) : title),
       description && h('p.muted', description),
+      ignoresTenant && h('p.page-scope', badge('Whole cluster, not only this tenant', 'info')),
     ),
     h('div.buttons', actions),
   );
@@ -155,14 +170,17 @@ function clusterSummary({ data, error }) {
   ];
 }
 
+/** @param {Resource<Api.Topology> | Resource<Api.Identity>} resource */
+function nodeWarning({ data, error, loadedAt }) {
+  if (!error) return null;
+  // The age changes with every poll, which a screen reader should not announce.
+  const age = data && h('span', { 'aria-live': 'off' }, ` Showing data from ${ago(loadedAt)}.`);
+  const title = error.status === 0 ? 'The node is unreachable' : 'The node reports an error';
+  return notice('bad', title, prose(`${error.message}. Retrying.`), age);
+}
+
 /** @param {Resource<Api.Topology>} resource */
-function clusterWarning({ data, error, loadedAt }) {
-  if (error) {
-    // The age changes with every poll, which a screen reader should not announce.
-    const age = data && h('span', { 'aria-live': 'off' }, ` Showing data from ${ago(loadedAt)}.`);
-    const title = error.status === 0 ? 'The node is unreachable' : 'The node reports an error';
-    return notice('bad', title, prose(`${error.message}. Retrying.`), age);
-  }
+function clusterWarning({ data }) {
   if (!data) return null;
   if (!hasQuorum(data)) {
     const { alive, voters, needed } = data.quorum;

@@ -21,7 +21,7 @@ import { api } from './session.js';
  */
 
 const PAGE_SIZE = 50;
-const TYPING_DELAY_MS = 250;
+export const TYPING_DELAY_MS = 250;
 
 /**
  * @template R

@@ -14,6 +14,8 @@ import { addButton, field, removeButton } from '../lib/form.js';
 import { segment } from '../lib/http.js';
 import { api, identity } from '../lib/session.js';
 import { actionsColumn, column, endpoint, list, unpaged } from '../lib/table.js';
+import { confinementField } from '../lib/tenant-selector.js';
+import { confinement } from '../lib/tenants.js';
 
 /** @param {AbortSignal} signal */
 export function apiKeysPage(signal) {
@@ -29,7 +31,7 @@ export function apiKeysPage(signal) {
           inline(h('strong', untrusted(key.name)), isOwn(key) && badge('In use here')),
         ),
         column('ID', (key) => mono(key.id)),
-        column('Role', (key) => roleBadge(key.role)),
+        column('Role', (key) => inline(roleBadge(key.role), confinement(key))),
         column('Created', (key) => absoluteTime(key.created)),
         column('Expires', (key) => relativeTime(key.expires, 'Never')),
         actionsColumn((key) => removeButton('Revoke', () => revokeKey(key))),
@@ -49,12 +51,15 @@ function createKey() {
     fields: [
       field('name', 'Name', { hint: 'Identifies the key in this list and in the audit log.' }),
       roleField(),
+      confinementField(),
       lifetimeField('Valid for', '2592000', 'Until it is revoked'),
     ],
     action: 'Create',
-    /** @param {{name: string, role: Api.AdminRole, ttl: string}} values */
-    submit: ({ name, role, ttl }) =>
-      api.post('api-keys', { name: name || null, role, ttl_s: Number(ttl) || null }),
+    /** @param {{name: string, role: Api.AdminRole, ttl: string, tenant?: string}} values */
+    submit({ name, role, ttl, tenant }) {
+      const key = { name: name || null, role, ttl_s: Number(ttl) || null };
+      return api.post('api-keys', key, { query: { tenant } });
+    },
     done: ({ key }) =>
       secretDialog('API key created', key, prose('Send it as `Authorization: Bearer KEY`.')),
   });

@@ -12,6 +12,7 @@ import { formDialog } from '../lib/dialog.js';
 import { button, field, removeButton } from '../lib/form.js';
 import { confirmDrop, confirmKick, rateColumn, userName } from '../lib/mqtt.js';
 import { href } from '../lib/router.js';
+import { isConfined } from '../lib/session.js';
 import {
   actionsColumn,
   column,
@@ -57,9 +58,10 @@ export function clientsPage(signal) {
       key: (client) => client.id,
       filters: [
         searchField('Client ID or user name'),
-        nodeFilter(signal, 'All nodes', (node) => node.roles.includes('replicant')),
+        !isConfined() &&
+          nodeFilter(signal, 'All nodes', (node) => node.roles.includes('replicant')),
         filterField('connected', 'State', { options: STATES }),
-      ],
+      ].filter(Boolean),
       empty: ['No clients', 'Clients appear here as soon as they connect to any node.', 'chip'],
       columns: [
         column('Client ID', (client) => clientLink(client.id)),

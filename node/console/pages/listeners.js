@@ -82,7 +82,7 @@ function openListeners({ nodes }) {
 function settingsCard({ node, entries }, listener) {
   const { name, settings } = listener;
   const header = { title: name, note: `On ${printable(node)}` };
-  const optional = ['bind', 'authenticators'];
+  const optional = ['bind', 'authenticators', 'tenant'];
   if (settings.cert) optional.push('client_ca', 'crl');
   if (settings.path) optional.push('allowed_origins');
   const buttons = sectionButtons(`listeners.${name}`, entries, optional);
@@ -97,6 +97,7 @@ function settingsCard({ node, entries }, listener) {
     { ...header, actions: [encryption, buttons] },
     facts([
       ['Address', mono(settings.bind)],
+      settings.tenant && ['Tenant', mono(settings.tenant)],
       ['Authenticators', chainSteps(listener)],
       ['Anonymous clients', anonymousAccess(listener)],
       ...transportFacts(settings),

@@ -12,7 +12,11 @@ export function loginPage(error) {
   const byPassword = form({
     label: 'Log in with a password',
     fields: [
-      field('name', 'Operator name', { required: true, autocomplete: 'username' }),
+      field('name', 'Operator name', {
+        required: true,
+        autocomplete: 'username',
+        placeholder: 'NAME, or TENANT:NAME',
+      }),
       field('password', 'Password', {
         type: 'password',
         required: true,
@@ -56,7 +60,8 @@ function byProvider({ label, console_url }) {
   // The provider returns to that URL, and another origin could not read this tab's ticket.
   const target = new URL(console_url);
   if (target.origin !== location.origin) {
-    return h('a', { href: `${console_url}${location.hash}` }, `${title} at ${target.host}`);
+    const href = `${console_url}${location.search}${location.hash}`;
+    return h('a', { href }, `${title} at ${target.host}`);
   }
   return form({ label: title, fields: null, buttons: submitButton(title), submit: goToProvider });
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::{Method, Request, StatusCode, Uri};
 use quorate_conf::ServerUrl;
-use quorate_outbound::{HttpClient, HttpError, Proxies, TlsOptions};
+use quorate_outbound::{HttpClient, HttpError, Proxies, Reach, TlsOptions};
 use tokio::time::timeout;
 
 /// Generous: one page of a listing is about 100 kB.
@@ -93,7 +93,7 @@ impl Server {
         let identity = self.identity.as_ref();
         let identity = identity.map(|(cert, key)| (cert.as_path(), key.as_path()));
         let tls = TlsOptions::from_files(self.ca.as_deref(), identity);
-        HttpClient::new(&url, &tls, &Proxies::none())
+        HttpClient::new(&url, &tls, &Proxies::none(), Reach::Any)
     }
 
     fn encode(&self, request: HttpRequest<'_>) -> Result<Request<Bytes>, RequestError> {

@@ -3,6 +3,7 @@
 //! A change is reported as done only once the visibility watermark has passed it. The watermark
 //! waits for a silent node until the leader suspends it, by which time its lease has expired.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use quorate_admin::api::{AccessSource, Code, Problem, Secret};
@@ -10,10 +11,12 @@ use quorate_auth::password;
 use quorate_model::access::command::{AccessCommand, Edit};
 use quorate_model::access::{ManagedBy, PasswordHash, Policy};
 use quorate_model::cluster::member::Member;
-use quorate_model::ids::Revision;
+use quorate_model::ids::{Revision, TenantId};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
+use quorate_model::tenant::is_qualified;
+use quorate_model::text::TextError;
 use quorate_wiring::OUTAGE_VALIDITY;
 
 use super::caller::Caller;
@@ -44,6 +47,20 @@ pub(super) async fn require_finalized(node: &LocalNode, what: &str) -> Result<()
     let error = format!("{what} until the upgrade is finalized");
     let hint = "upgrade all nodes, and run `quorate cluster upgrade finalize`";
     Err(Problem::new(Code::NotAllowed, error).with_hint(hint))
+}
+
+/// Qualifies input that need not be a valid name.
+pub(super) fn qualify_text(tenant: TenantId, text: &str) -> Result<Cow<'_, str>, Problem> {
+    check_plain(text)?;
+    Ok(tenant.qualify(text))
+}
+
+/// Fails for input that could pass for a stored name of another tenant.
+pub(super) fn check_plain(text: &str) -> Result<(), Problem> {
+    if is_qualified(text) {
+        return Err(Problem::usage(TextError::Qualified));
+    }
+    Ok(())
 }
 
 pub(super) fn try_again(error: impl ToString) -> Problem {

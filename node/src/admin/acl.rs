@@ -8,16 +8,16 @@ use axum::http::StatusCode;
 use quorate_admin::api::{
     AclCheck, AclCheckResult, AclDecision, AclReason, Applied, CheckedAction, Code, ImportFormat,
     NewRule, Permission, Problem, RuleCreated, RuleFilter, RuleImport, RuleInfo, RulePage,
-    RuleUpdate, RuleUpdated, RulesImported,
+    RuleUpdate, RuleUpdated, RulesImported, TenantParam,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_auth::import::{emqx_rules, mosquitto_rules};
 use quorate_model::access::command::{AccessRejection, Edit};
 use quorate_model::access::{
     Client, Coverage, Decision, ManagedBy, Method, Policy, Principal, Reason, RuleError, RuleId,
-    RuleQuery, StoredRule, UserName,
+    RuleQuery, StoredRule,
 };
-use quorate_model::ids::Timestamp;
+use quorate_model::ids::{TenantId, Timestamp};
 use quorate_model::object::{Catalog, ObjectFilter, ObjectKind, stored_filter};
 use quorate_model::retained::QoS;
 use quorate_model::state::reply::{Rejection, Reply};
@@ -25,14 +25,16 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use utoipa_axum::routes;
 
-use super::access::{apply, blocking, confirm, current_policy, local_policy};
+use super::access::{apply, blocking, confirm, current_policy, local_policy, qualify_text};
 use super::caller::Caller;
 use super::import::{Draft, invalid_file};
 use super::local_node::{HandlerState, Router};
 use super::messaging::publish::delivered_topic;
-use super::objects::held_back;
+use super::objects::held_back::{self, Authors};
 use super::problems::from_rejection;
 use super::rule_info::{parse_qos, parse_rule, rule_info, updated_rule};
+use super::scope::Scope;
+use super::users::parse_name;
 
 /// Stands in for an omitted client ID. No real one contains NUL, and no topic does.
 const UNNAMED_CLIENT: &str = "\0";
@@ -50,28 +52,31 @@ pub(super) fn router() -> Router {
     get,
     path = "/api/v1/acl",
     tag = "access",
-    params(RuleFilter, PageRequest),
+    params(RuleFilter, PageRequest, TenantParam),
     responses((status = OK, body = RulePage), Problem)
 )]
 async fn list_rules(
     State(node): HandlerState,
+    scope: Scope,
     QueryParams(filter): QueryParams<RuleFilter>,
     page: PageRequest,
 ) -> Result<Json<RulePage>, Problem> {
     let policy = local_policy(&node)?;
-    let page = blocking(move || rule_page(&policy, &filter, &page));
+    let page = blocking(move || rule_page(&policy, scope.tenant, &filter, &page));
     page.await.map(Json)
 }
 
 fn rule_page(
     policy: &Policy,
+    tenant: TenantId,
     filter: &RuleFilter,
     page: &PageRequest,
 ) -> Result<RulePage, Problem> {
     let invalid = || Problem::usage("invalid `from`").with_hint("use the previous page's `next`");
     let from = page.from.as_deref();
-    let from = from.map(|text| parse_cursor(text).ok_or_else(invalid));
+    let from = from.map(|text| parse_cursor(tenant, text).ok_or_else(invalid));
     let (rules, total) = policy.find_rules(RuleQuery {
+        tenant,
         user: filter.user.as_deref(),
         client: filter.client.as_deref(),
         group: filter.group.as_deref(),
@@ -84,7 +89,7 @@ fn rule_page(
         rules,
         total: total as u64,
         next,
-        no_match: if policy.settings().denies_by_default {
+        no_match: if policy.settings_of(tenant).denies_by_default {
             Permission::Deny
         } else {
             Permission::Allow
@@ -97,14 +102,14 @@ fn cursor(rule: &RuleInfo) -> String {
     format!("{}:{}:{}", rule.id, rule.priority, rule.source.as_str())
 }
 
-fn parse_cursor(text: &str) -> Option<(i32, ManagedBy, RuleId)> {
+fn parse_cursor(tenant: TenantId, text: &str) -> Option<(i32, ManagedBy, RuleId)> {
     let (id, rest) = text.split_once(':')?;
     let (priority, source) = match rest.split_once(':')? {
         (priority, "api") => (priority, ManagedBy::Api),
         (priority, "file") => (priority, ManagedBy::File),
         _ => return None,
     };
-    let id = RuleId::new(id.parse().ok()?);
+    let id = RuleId::in_tenant(tenant, id.parse().ok()?)?;
     Some((priority.parse().ok()?, source, id))
 }
 
@@ -113,26 +118,29 @@ fn parse_cursor(text: &str) -> Option<(i32, ManagedBy, RuleId)> {
     post,
     path = "/api/v1/acl",
     tag = "access",
+    params(TenantParam),
     request_body = NewRule,
     responses((status = CREATED, body = RuleCreated), Problem)
 )]
 async fn add_rule(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
     JsonBody(request): JsonBody<NewRule>,
 ) -> Result<(StatusCode, Json<RuleCreated>), Problem> {
+    let tenant = scope.tenant;
     let NewRule {
         first, priority, ..
     } = request;
     let rule = parse_rule(request)?;
     let policy = current_policy(&node).await?;
-    let first_rule = !policy.settings().denies_by_default;
+    let first_rule = !policy.settings_of(tenant).denies_by_default;
     let group = rule.group.as_deref();
-    let protects_group = group.is_some_and(|group| !policy.is_group_protected(group));
+    let protects_group = group.is_some_and(|group| !policy.is_group_protected(tenant, group));
     let before = policy.clone();
     let (new, shadowed_by) = blocking(move || {
-        let priority = choose_priority(first, priority, &policy)?;
-        let shadowing = policy.shadowing_rule(&rule, priority);
+        let priority = choose_priority(first, priority, &policy, tenant)?;
+        let shadowing = policy.shadowing_rule(tenant, &rule, priority);
         let new = StoredRule {
             id: RuleId::default(),
             priority,
@@ -146,7 +154,7 @@ async fn add_rule(
     let may_hold_back = first_rule || added.permission == Permission::Deny;
     let target = format!("{added} (priority {})", new.priority);
     let StoredRule { rule, priority, .. } = new;
-    let edit = Edit::AddRule { rule, priority };
+    let edit = Edit::add_rule(tenant, rule, priority);
     let (reply, unconfirmed) = apply(&node, &caller, "acl.add", target, edit).await?;
     let Reply::RuleAdded { id } = reply else {
         let error = format!("unexpected reply: {reply:?}");
@@ -154,10 +162,10 @@ async fn add_rule(
     };
     let mut held_back = None;
     if may_hold_back {
-        held_back = held_back::since(&node, &before, None).await?;
+        held_back = held_back::since(&node, &before, Authors::All(tenant)).await?;
     }
     let created = RuleCreated {
-        id: id.get(),
+        id: id.number(),
         priority,
         first_rule,
         protects_group,
@@ -168,10 +176,15 @@ async fn add_rule(
     Ok((StatusCode::CREATED, Json(created)))
 }
 
-fn choose_priority(is_first: bool, priority: i32, policy: &Policy) -> Result<i32, Problem> {
+fn choose_priority(
+    is_first: bool,
+    priority: i32,
+    policy: &Policy,
+    tenant: TenantId,
+) -> Result<i32, Problem> {
     match (is_first, priority) {
         (false, priority) => Ok(priority),
-        (true, 0) => policy.first_priority().ok_or_else(|| {
+        (true, 0) => policy.first_priority(tenant).ok_or_else(|| {
             Problem::new(Code::Conflict, "a rule has the lowest possible priority")
                 .with_hint("give that rule a higher priority with `quorate acl update`")
         }),
@@ -179,26 +192,36 @@ fn choose_priority(is_first: bool, priority: i32, policy: &Policy) -> Result<i32
     }
 }
 
+/// A number that is too large must not reach into another tenant's IDs.
+fn rule_id(tenant: TenantId, number: u64) -> Result<RuleId, Problem> {
+    RuleId::in_tenant(tenant, number).ok_or_else(|| {
+        Problem::new(Code::NotFound, format!("there is no rule {number}"))
+            .with_hint("list the rules: quorate acl list")
+    })
+}
+
 /// Change an ACL rule in one step. It keeps its ID.
 #[utoipa::path(
     patch,
     path = "/api/v1/acl/{id}",
     tag = "access",
-    params(("id" = u64, Path, description = "Rule ID")),
+    params(("id" = u64, Path, description = "Rule ID"), TenantParam),
     request_body = RuleUpdate,
     responses((status = OK, body = RuleUpdated), Problem)
 )]
 async fn update_rule(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
-    PathParam(id): PathParam<u64>,
+    PathParam(number): PathParam<u64>,
     JsonBody(request): JsonBody<RuleUpdate>,
 ) -> Result<Json<RuleUpdated>, Problem> {
     if request == RuleUpdate::default() {
         let problem = Problem::usage("there is nothing to change");
         return Err(problem.with_hint("give the parts of the rule that are to change"));
     }
-    let id = RuleId::new(id);
+    let tenant = scope.tenant;
+    let id = rule_id(tenant, number)?;
     let policy = current_policy(&node).await?;
     let missing = || from_rejection(&Rejection::Access(AccessRejection::NoSuchRule(id)));
     let old = policy.rule(id).ok_or_else(missing)?.clone();
@@ -207,11 +230,12 @@ async fn update_rule(
         ..old
     };
     let group = new.rule.group.as_deref();
-    let protects_group = group.is_some_and(|group| !policy.is_group_protected(group));
+    let protects_group = group.is_some_and(|group| !policy.is_group_protected(tenant, group));
     let before = policy.clone();
     let (new, shadowed_by) = blocking(move || {
         if request.first || request.priority.is_some() {
-            new.priority = choose_priority(request.first, request.priority.unwrap_or(0), &policy)?;
+            let priority = request.priority.unwrap_or(0);
+            new.priority = choose_priority(request.first, priority, &policy, tenant)?;
         }
         let shadowing = policy.shadowing_rule_of(id, &new.rule, new.priority);
         Ok((new, shadowing.and_then(|id| policy.rule(id)).map(rule_info)))
@@ -219,7 +243,7 @@ async fn update_rule(
     .await?;
     let rule = rule_info(&new);
     let target = format!(
-        "{id}: {rule} (priority {}), was {}",
+        "{number}: {rule} (priority {}), was {}",
         new.priority,
         rule_info(&old)
     );
@@ -230,12 +254,12 @@ async fn update_rule(
     };
     let (_, unconfirmed) = apply(&node, &caller, "acl.update", target, edit).await?;
     Ok(Json(RuleUpdated {
-        id: id.get(),
+        id: id.number(),
         rule,
         protects_group,
         shadowed_by,
         unconfirmed,
-        held_back: held_back::since(&node, &before, None).await?,
+        held_back: held_back::since(&node, &before, Authors::All(tenant)).await?,
     }))
 }
 
@@ -244,24 +268,26 @@ async fn update_rule(
     delete,
     path = "/api/v1/acl/{id}",
     tag = "access",
-    params(("id" = u64, Path, description = "Rule ID")),
+    params(("id" = u64, Path, description = "Rule ID"), TenantParam),
     responses((status = OK, body = Applied), Problem)
 )]
 async fn remove_rule(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
-    PathParam(id): PathParam<u64>,
+    PathParam(number): PathParam<u64>,
 ) -> Result<Json<Applied>, Problem> {
-    let id = RuleId::new(id);
+    let tenant = scope.tenant;
+    let id = rule_id(tenant, number)?;
     let before = local_policy(&node)?;
     // Once the rule is gone, its ID alone would tell a reader of the audit log nothing.
     let target = match before.rule(id) {
-        Some(stored) => format!("{id}: {}", rule_info(stored)),
-        None => id.to_string(),
+        Some(stored) => format!("{number}: {}", rule_info(stored)),
+        None => number.to_string(),
     };
     let edit = Edit::RemoveRule { id };
     let (_, unconfirmed) = apply(&node, &caller, "acl.remove", target, edit).await?;
-    let held_back = held_back::since(&node, &before, None).await?;
+    let held_back = held_back::since(&node, &before, Authors::All(tenant)).await?;
     Ok(Json(Applied {
         unconfirmed,
         held_back,
@@ -275,17 +301,19 @@ async fn remove_rule(
     post,
     path = "/api/v1/acl/import",
     tag = "access",
-    params(RuleImport),
+    params(RuleImport, TenantParam),
     request_body(content = String, content_type = "text/plain", description = "The file"),
     responses((status = OK, body = RulesImported), Problem)
 )]
 async fn import_rules(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
     QueryParams(options): QueryParams<RuleImport>,
     text: String,
 ) -> Result<Json<RulesImported>, Problem> {
     node.core()?;
+    let tenant = scope.tenant;
     let rules = blocking(move || match options.format {
         ImportFormat::Mosquitto => mosquitto_rules(&text).map_err(invalid_file),
         ImportFormat::Emqx => emqx_rules(&text).map_err(invalid_file),
@@ -293,19 +321,19 @@ async fn import_rules(
     .await?;
     let imported = rules.len() as u64;
     let (draft, policy) = Draft::begin(&node, ManagedBy::Api).await?;
-    let first_rule = !policy.settings().denies_by_default;
+    let first_rule = !policy.settings_of(tenant).denies_by_default;
     let before = policy.clone();
     let (edits, removed) = blocking(move || {
         let mut edits = if options.replace {
-            policy.edits_to_remove_api_rules()
+            policy.edits_to_remove_api_rules(tenant)
         } else {
             Vec::new()
         };
         let removed = edits.len() as u64;
         // A file without rules denies everything in the broker that it comes from.
-        edits.push(Edit::DenyByDefault);
+        edits.push(Edit::deny_by_default(tenant));
         let rules = rules.into_iter();
-        edits.extend(rules.map(|rule| Edit::AddRule { rule, priority: 0 }));
+        edits.extend(rules.map(|rule| Edit::add_rule(tenant, rule, 0)));
         Ok((edits, removed))
     })
     .await?;
@@ -317,7 +345,7 @@ async fn import_rules(
         removed,
         first_rule,
         unconfirmed: confirm(&node, revision).await?,
-        held_back: held_back::since(&node, &before, None).await?,
+        held_back: held_back::since(&node, &before, Authors::All(tenant)).await?,
     }))
 }
 
@@ -328,29 +356,30 @@ async fn import_rules(
     get,
     path = "/api/v1/acl/check",
     tag = "access",
-    params(AclCheck),
+    params(AclCheck, TenantParam),
     responses((status = OK, body = AclCheckResult), Problem)
 )]
 async fn check_acl(
     State(node): HandlerState,
+    scope: Scope,
     QueryParams(request): QueryParams<AclCheck>,
 ) -> Result<Json<AclCheckResult>, Problem> {
     let policy = local_policy(&node)?;
     let now = node.time_of_day();
     let catalog = node.view(|view| view.catalog().clone())?;
-    blocking(move || check(&policy, &catalog, &request, now))
+    blocking(move || check(&policy, &catalog, scope.tenant, &request, now))
         .await
         .map(Json)
 }
 
-fn checked_filter(request: &AclCheck) -> Result<TopicFilter, Problem> {
+fn checked_filter(tenant: TenantId, request: &AclCheck) -> Result<TopicFilter, Problem> {
     let topic = &request.topic;
     let text = match &request.group {
         Some(group) if group.contains('/') => return Err(Problem::usage(RuleError::GroupName)),
         Some(group) => format!("$share/{group}/{topic}"),
         None => topic.clone(),
     };
-    TopicFilter::new(text).map_err(Problem::usage)
+    TopicFilter::in_tenant(tenant, &text).map_err(Problem::usage)
 }
 
 /// A stream or queue also takes the right to its topics. Returns the decision on those, unless
@@ -362,7 +391,7 @@ fn topic_restriction(
     filter: &TopicFilter,
     qos: QoS,
 ) -> Option<Decision> {
-    let filter = ObjectFilter::parse(filter.as_str()).ok()?;
+    let filter = ObjectFilter::parse(TenantId::of(client.id), filter.as_str()).ok()?;
     let captured = &catalog.find(filter.kind, &filter.name)?.spec.topics;
     let permissions = policy.permissions(client);
     let decide = |topics: &TopicFilter| permissions.receive(client, topics.as_str(), None, qos);
@@ -377,7 +406,7 @@ fn topic_restriction(
         restriction.coverage = Coverage::None;
         return Some(restriction);
     }
-    if let Some(topics) = filter.topics.filter(|topics| topics.as_str() != "#") {
+    if let Some(topics) = filter.topics.filter(|topics| topics.plain() != "#") {
         let decision = decide(&topics);
         return (decision.coverage != Coverage::All).then_some(decision);
     }
@@ -395,11 +424,12 @@ fn topic_restriction(
 fn check(
     policy: &Policy,
     catalog: &Catalog,
+    tenant: TenantId,
     request: &AclCheck,
     now: Timestamp,
 ) -> Result<AclCheckResult, Problem> {
-    let name = request.user.as_deref().map(UserName::new).transpose();
-    let principal = name.map_err(Problem::usage)?.map(|name| {
+    let name = request.user.as_deref().map(|name| parse_name(tenant, name));
+    let principal = name.transpose()?.map(|name| {
         let method = match policy.user(&name) {
             Some(user) => Method::Password(user.password.clone()),
             None => Method::Certificate,
@@ -412,9 +442,12 @@ fn check(
             .map_err(|_| Problem::usage(format!("{text:?} is not an IP address")))?,
         None => Ipv4Addr::UNSPECIFIED.into(),
     };
+    let id = request.client.as_deref().unwrap_or(UNNAMED_CLIENT);
+    // The ID selects the tenant whose rules apply.
+    let id = qualify_text(tenant, id)?;
     let client = Client {
         principal: principal.as_ref(),
-        id: request.client.as_deref().unwrap_or(UNNAMED_CLIENT),
+        id: &id,
         address: address.to_canonical(),
     };
     let permissions = policy.permissions(client);
@@ -426,10 +459,10 @@ fn check(
         CheckedAction::Publish => {
             let topic = TopicName::new(request.topic.as_str()).map_err(Problem::usage)?;
             let topic = delivered_topic(topic.as_str(), now)?;
-            permissions.publish(client, topic, qos, request.retain)
+            permissions.publish(client, &tenant.qualify_topic(topic), qos, request.retain)
         }
         CheckedAction::Subscribe => {
-            let filter = stored_filter(checked_filter(request)?);
+            let filter = stored_filter(checked_filter(tenant, request)?);
             let decision = permissions.subscribe(client, &filter, qos);
             if decision.is_allowed() {
                 topic_restriction(policy, catalog, client, &filter, qos).unwrap_or(decision)
@@ -457,4 +490,49 @@ fn check(
         rule,
         external: principal.is_some_and(|principal| principal.method == Method::Certificate),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::access::command::PolicyChange;
+    use quorate_model::access::{self, Action, Rule, RuleTopic};
+    use serde_json::json;
+
+    use super::*;
+
+    const TENANT: TenantId = TenantId::new(1);
+
+    /// Allows `a/#` by rule 7 of `TENANT`. The default tenant has no rules.
+    fn decide(tenant: TenantId, client: &str, topic: &str) -> Result<AclCheckResult, Problem> {
+        let topics = RuleTopic::filter("a/#").unwrap();
+        let mut policy = Policy::default();
+        policy.apply(PolicyChange::RuleAdded(StoredRule {
+            id: rule_id(TENANT, 7).unwrap(),
+            priority: 0,
+            source: ManagedBy::Api,
+            rule: Rule::new(access::Permission::Allow, Action::All, topics),
+        }));
+        let request = json!({"action": "publish", "client": client, "topic": topic});
+        let request = serde_json::from_value(request).unwrap();
+        let now = Timestamp::default();
+        check(&policy, &Catalog::default(), tenant, &request, now)
+    }
+
+    #[test]
+    fn check_uses_the_rules_of_its_tenant() {
+        let own = decide(TENANT, "c", "$delayed/5/a/b").unwrap();
+        assert_eq!(own.rule.map(|rule| rule.id), Some(7));
+        let other = decide(TenantId::DEFAULT, "c", "a/b").unwrap();
+        assert!(other.rule.is_none());
+    }
+
+    #[test]
+    fn input_cannot_name_another_tenant() {
+        let forged = TENANT.qualify("a");
+        assert!(decide(TenantId::DEFAULT, &forged, "a").is_err());
+        assert!(decide(TenantId::DEFAULT, "c", &forged).is_err());
+        assert!(decide(TenantId::DEFAULT, "c", &format!("$delayed/5/{forged}")).is_err());
+        let foreign = rule_id(TENANT, 7).unwrap();
+        assert!(rule_id(TenantId::DEFAULT, foreign.get()).is_err());
+    }
 }

@@ -7,6 +7,9 @@ use axum::http::request::Parts;
 use quorate_admin::Peer;
 use quorate_admin::api::{AdminRole, Code, DiscardOptions, Identity, Problem};
 use quorate_model::admin::SOCKET_ACTOR;
+use quorate_model::ids::TenantId;
+
+use super::scope::Scope;
 
 /// As a handler's argument, the sender of the request, which the server has already authorised.
 #[derive(Debug, Clone)]
@@ -17,6 +20,8 @@ pub(crate) struct Caller {
     pub(super) via: Option<String>,
     /// Whether the caller has confirmed that its change may discard messages.
     pub(super) may_discard: bool,
+    /// The tenant on which the request acts.
+    pub(super) tenant: TenantId,
 }
 
 impl Caller {
@@ -28,6 +33,7 @@ impl Caller {
             key_id: None,
             operator: None,
             expires: None,
+            tenant: None,
         };
         Self::new(identity, &Peer::Socket)
     }
@@ -42,6 +48,7 @@ impl Caller {
             address: peer.address(),
             via,
             may_discard: false,
+            tenant: TenantId::DEFAULT,
         }
     }
 }
@@ -61,6 +68,9 @@ impl<S: Send + Sync> FromRequestParts<S> for Caller {
         };
         let options = extensions.get::<DiscardOptions>();
         caller.may_discard = options.is_some_and(|options| options.force);
+        if let Some(scope) = extensions.get::<Scope>() {
+            caller.tenant = scope.tenant;
+        }
         Ok(caller)
     }
 }

@@ -92,7 +92,7 @@ pub(super) fn uncounted() -> Problem {
     refusal(error.to_owned(), None)
 }
 
-fn refusal(error: String, messages: Option<u64>) -> Problem {
+pub(super) fn refusal(error: String, messages: Option<u64>) -> Problem {
     let mut problem = Problem::new(Code::Conflict, error);
     problem.discards = Some(Discards { messages });
     problem.with_hint("to proceed anyway, pass --yes, or `force=true` in the API")
@@ -146,7 +146,10 @@ async fn of_readers(
     groups: &[ReaderId],
 ) -> Result<Loss, Problem> {
     let mut loss = Loss::new(backlog(node, sessions).await?, |messages| match sessions {
-        [only] => format!("this discards {messages} of the session {:?}", only.name()),
+        [only] => {
+            let name = only.plain_name();
+            format!("this discards {messages} of the session {name:?}")
+        }
         _ => format!("this discards {messages} of {} sessions", sessions.len()),
     });
     let shared = backlog(node, groups).await?;

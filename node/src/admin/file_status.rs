@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use quorate_admin::api::Problem;
 use quorate_auth::password;
 use quorate_model::access::Policy;
+use quorate_model::ids::TenantId;
 
 #[derive(Default)]
 pub(crate) struct FileStatus {
@@ -41,7 +42,7 @@ impl FileStatus {
         let file_digest = policy.settings().file_digest;
         if known.file_digest != file_digest {
             let locked = password::locked();
-            let users = policy.users_from(None);
+            let users = policy.users_of(TenantId::DEFAULT, "");
             let count = users.filter(|(_, user)| user.password == locked).count();
             *known = LockedUsers { file_digest, count };
         }

@@ -20,6 +20,7 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quorate_admin::api::{
     AdminRole, Code, Identity, LAST_BACKUP_PATH, Problem, RECOVERY_PATH, Secret, TOPIC_TREE_PATH,
+    TenantParam,
 };
 use quorate_admin::{Backend, OIDC_PATH, PUBLISH_PATH, Peer, is_login_path, is_open_to_members};
 use quorate_wiring::ClusterHandle;
@@ -29,6 +30,7 @@ use super::api_keys::identity;
 use super::key_secret::{Fingerprint, fingerprint};
 use super::local_node::{LocalNode, OPERATION_TIMEOUT};
 use super::members::Query;
+use super::scope::{Scope, plain_message};
 use super::tunnel::TunnelClient;
 
 const OPERATION_PATH: &str = "/api/v1/node/operation";
@@ -103,10 +105,10 @@ impl Gateway {
             let stored = stored.filter(|stored| stored.hash == presented.hash);
             let stored =
                 stored.filter(|stored| !stored.has_expired(self.node.cluster.clock().now()));
-            found = stored.map(|stored| identity(presented.id, stored, view.clock_offset()));
+            found = stored.map(|stored| identity(presented.id, stored, view));
         });
         let identity = match found {
-            Some(identity) => identity,
+            Some(identity) => identity?,
             None if is_current => return Err(invalid_key()),
             None => {
                 let login = self.find_outage_login(presented).await;
@@ -114,7 +116,8 @@ impl Gateway {
             }
         };
         let starts_operation = ["/api/v1/node/join", "/api/v1/node/leave"].contains(&path);
-        if starts_operation && identity.role == AdminRole::Admin {
+        let may_start = identity.role == AdminRole::Admin && identity.tenant.is_none();
+        if starts_operation && may_start {
             *self.operation_key.lock() = Some((presented, identity.clone(), Instant::now()));
         }
         Ok(identity)
@@ -152,6 +155,25 @@ impl Backend for Gateway {
         Box::pin(self.check_key(key, head))
     }
 
+    fn enter_tenant(&self, selected: &TenantParam, head: &mut Parts) -> Result<(), Problem> {
+        let scope = match selected.tenant.as_deref() {
+            None | Some(TenantParam::DEFAULT) => Scope::DEFAULT,
+            Some(name) => self
+                .node
+                .view(|view| Scope::resolve(view.policy().tenants(), name, head))??,
+        };
+        head.extensions.insert(scope);
+        Ok(())
+    }
+
+    fn present(&self, problem: Problem) -> Problem {
+        Problem {
+            error: plain_message(&problem.error),
+            hint: problem.hint.as_deref().map(plain_message),
+            ..problem
+        }
+    }
+
     fn is_stale(&self) -> bool {
         self.node.quorum.is_lost()
     }
@@ -160,6 +182,15 @@ impl Backend for Gateway {
     /// delete a retained message.
     fn needs_key_on_socket(&self, head: &Parts) -> bool {
         matches!(self.node.cluster, ClusterHandle::Replicant(_)) && head.uri.path() == PUBLISH_PATH
+    }
+
+    fn is_confined(&self, key: &Secret) -> bool {
+        let mut is_confined = false;
+        self.node.cluster.view(|view| {
+            let stored = fingerprint(key).and_then(|presented| view.api_key(presented.id));
+            is_confined = stored.is_some_and(|stored| !stored.tenant().is_default());
+        });
+        is_confined
     }
 
     fn should_forward(&self, peer: &Peer, head: &Parts) -> Result<bool, Problem> {
@@ -198,7 +229,7 @@ fn needs_core(peer: &Peer, head: &Parts) -> bool {
     !(*peer == Peer::Socket && only_observes)
 }
 
-fn health_only() -> Problem {
+pub(super) fn health_only() -> Problem {
     let error = "this node is not in contact with a quorum, so it cannot confirm API keys and \
                  logins, and shows only the cluster's health";
     Problem::new(Code::NoQuorum, error).with_hint(

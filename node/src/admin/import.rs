@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
@@ -27,6 +28,7 @@ use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply};
 use quorate_wiring::ClusterHandle;
 use ring::digest::{Context, SHA256};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::access::{blocking, current_policy, local_policy, try_again};
@@ -47,6 +49,14 @@ const MAX_BATCH_BYTES: usize = 1024 * 1024;
 const USERS_PER_HASHING_TASK: usize = 256;
 const MAX_HASHING_THREADS: usize = 8;
 
+/// Shared by all imports, because the administrators of tenants can start many at once.
+static HASHING_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(hashing_threads()));
+
+fn hashing_threads() -> usize {
+    let cpus = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    (cpus / 2).clamp(1, MAX_HASHING_THREADS)
+}
+
 pub(super) fn invalid_file(error: impl ToString) -> Problem {
     Problem::usage(error).with_hint("nothing was imported; correct the file and try again")
 }
@@ -58,11 +68,18 @@ pub(super) async fn hash_users(
     users: Vec<ImportedUser>,
     access_file_of: Option<ClusterId>,
 ) -> Result<Vec<(UserName, User)>, Problem> {
-    let cpus = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    let hash_chunk = move |users| async move {
+        let permit = HASHING_PERMITS.acquire().await;
+        let hashing = blocking(move || {
+            let _permit = permit;
+            hash_each(users, access_file_of)
+        });
+        hashing.await
+    };
     stream::iter(users)
         .chunks(USERS_PER_HASHING_TASK)
-        .map(move |users| blocking(move || hash_each(users, access_file_of)))
-        .buffered((cpus / 2).clamp(1, MAX_HASHING_THREADS))
+        .map(hash_chunk)
+        .buffered(hashing_threads())
         .try_concat()
         .await
 }

@@ -36,6 +36,7 @@ use super::oidc_state::OidcState;
 use super::problems;
 use super::publish_tally::PublishTally;
 use super::quorum::QuorumContact;
+use super::scope::unescape_prefixes;
 use super::stats_history::StatsHistory;
 use crate::certificates::Certificates;
 use crate::discovery::Discovery;
@@ -281,8 +282,22 @@ impl LocalNode {
             address: caller.address,
             node: caller.via.clone().unwrap_or_else(this_node),
             action: action.to_owned(),
-            target,
+            target: self.readable_target(caller, target),
         }
+    }
+
+    /// Makes the target of an audit entry name its tenant, if it has one.
+    fn readable_target(&self, caller: &Caller, target: String) -> String {
+        let readable = self.view(|view| {
+            let tenants = view.policy().tenants();
+            let target = tenants.with_full_names(&unescape_prefixes(&target));
+            let prefix = tenants.full_name(&caller.tenant.qualify(""));
+            if target.contains(&prefix) {
+                return target;
+            }
+            prefix + &target
+        });
+        readable.unwrap_or(target)
     }
 
     /// Commits `command` together with its audit entry, and waits until this node has applied it.
@@ -343,6 +358,7 @@ impl LocalNode {
 
     /// Audits messages that were published over HTTP. A replicant asks a core to write the entry.
     pub(super) async fn audit_publish(&self, caller: &Caller, target: String) {
+        let target = self.readable_target(caller, target);
         self.audit(caller, PUBLISH_ACTION, target.clone()).await;
         let query = Query::AuditPublish {
             actor: caller.identity.actor.clone(),

@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use parking_lot::Mutex;
-use quorate_admin::api::{Code, Identity, LoginRequest, NewApiKey, Problem, Secret};
+use quorate_admin::api::{Code, Identity, LoginRequest, NewApiKey, Problem, Secret, TenantParam};
 use quorate_admin::{HttpError, JsonBody, Peer};
 use quorate_auth::password;
 use quorate_model::access::{PasswordHash, UserName};
@@ -22,6 +22,7 @@ use utoipa_axum::routes;
 use super::access::blocking;
 use super::api_keys::identity;
 use super::caller::Caller;
+use super::gateway::health_only;
 use super::key_secret::{self, Fingerprint};
 use super::local_node::{Consistency, HandlerState, LocalNode, Router};
 use super::quorum::LOGIN_LIFETIME;
@@ -68,11 +69,15 @@ async fn login(
     Extension(peer): Extension<Peer>,
     JsonBody(request): JsonBody<LoginRequest>,
 ) -> Result<Json<NewApiKey>, HttpError> {
-    let name = UserName::new(request.name).map_err(|_| wrong_credentials())?;
+    let node = &logins.node;
+    let name = node.view(|view| {
+        let (tenant, name) = view.policy().tenants().split_login(&request.name);
+        UserName::in_tenant(tenant, name)
+    })?;
+    let name = name.map_err(|_| wrong_credentials())?;
     let attempt = (name.clone(), peer.network());
     let charged = logins.throttle.lock().charge(&attempt, Instant::now());
     charged.map_err(|wait| HttpError::too_many_requests("too many failed logins", wait))?;
-    let node = &logins.node;
     let is_outage = !node.quorum.is_current().await;
     let operator = match logins
         .check(&name, request.password, Consistency::stale_if(is_outage))
@@ -104,7 +109,7 @@ async fn login(
         expires: Some(login.expires),
     };
     if is_outage {
-        return Ok(Json(login.issue_without_quorum(node, &peer, key)));
+        return Ok(Json(login.issue_without_quorum(node, &peer, key)?));
     }
     let target = name.to_string();
     let command = AdminCommand::LogIn {
@@ -146,26 +151,30 @@ impl NewLogin {
         target: String,
         command: AdminCommand,
     ) -> Result<NewApiKey, Problem> {
-        let holder = identity(self.stored.id, key, node.cluster.clock_offset());
+        let holder = node.view(|view| identity(self.stored.id, key, view))??;
         let caller = Caller::new(holder, peer);
         node.change_credentials(&caller, "operator.login", target, command)
             .await?;
         Ok(self.response(caller.identity))
     }
 
-    /// Keeps `key` on this core only, as a viewer's.
+    /// Keeps `key` on this core only, as a viewer's. The cluster's health, which is all that it
+    /// permits, is closed to tenants.
     pub(super) fn issue_without_quorum(
         self,
         node: &LocalNode,
         peer: &Peer,
         mut key: ApiKey,
-    ) -> NewApiKey {
+    ) -> Result<NewApiKey, Problem> {
+        if !key.tenant().is_default() {
+            return Err(health_only());
+        }
         key.role = Role::Viewer;
-        let holder = identity(self.stored.id, &key, node.cluster.clock_offset());
+        let holder = node.view(|view| identity(self.stored.id, &key, view))??;
         let address = peer.address();
         tracing::warn!(actor = ?holder.actor, ?address, "read-only login without a quorum");
         node.quorum.add_outage_login(key.hash, holder.clone());
-        self.response(holder)
+        Ok(self.response(holder))
     }
 
     fn response(self, holder: Identity) -> NewApiKey {
@@ -175,6 +184,7 @@ impl NewLogin {
             name: None,
             role: holder.role,
             expires: holder.expires,
+            tenant: holder.tenant,
         }
     }
 }
@@ -213,6 +223,7 @@ impl Logins {
     post,
     path = "/api/v1/logout",
     tag = "credentials",
+    params(TenantParam),
     responses((status = NO_CONTENT, description = "The key is revoked on all nodes"), Problem)
 )]
 async fn logout(State(node): HandlerState, caller: Caller) -> Result<StatusCode, Problem> {
@@ -231,11 +242,12 @@ async fn logout(State(node): HandlerState, caller: Caller) -> Result<StatusCode,
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Get the caller's identity and role.
+/// Get the caller's identity, role and tenant.
 #[utoipa::path(
     get,
     path = "/api/v1/whoami",
     tag = "credentials",
+    params(TenantParam),
     responses((status = OK, body = Identity), Problem)
 )]
 async fn whoami(caller: Caller) -> Json<Identity> {

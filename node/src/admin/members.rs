@@ -21,7 +21,7 @@ use quorate_admin::api::{
 };
 use quorate_model::admin::KeyHash;
 use quorate_model::cluster::member::Member;
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, TenantId};
 use quorate_transport::Service;
 use quorate_wiring::ClusterHandle;
 use serde::de::DeserializeOwned;
@@ -153,11 +153,31 @@ pub(super) enum Query {
     ClientEpochs(Vec<String>),
     /// `()`, once the sink has stored a `connected` event for each of these clients
     RepeatConnected { sink: u64, clients: Vec<String> },
+    /// To a core: `Vec<CoreUsage>`, for each of these tenants
+    TenantClients(Vec<u32>),
+    /// `Vec<(usize, NodeUsage)>`, by the index among these tenants
+    TenantLoad(Vec<u32>),
+    /// To a core: `Vec<u32>`
+    TenantsInUse,
     /// To a core: the response of `node` to `query`
     Relay { node: u64, query: Box<Self> },
+    /// The response to a query about clients, topics or connectors, in a tenant other than the default one.
+    /// The names in both are plain.
+    InTenant { tenant: u32, query: Box<Self> },
 }
 
 impl Query {
+    /// For the default tenant, returns the query as it is, which release 0.3 understands.
+    pub(super) fn in_tenant(self, tenant: TenantId) -> Self {
+        if tenant.is_default() {
+            return self;
+        }
+        Self::InTenant {
+            tenant: tenant.get(),
+            query: Box::new(self),
+        }
+    }
+
     const fn timeout(&self) -> Duration {
         match self {
             Self::CheckConfig(_) | Self::AwaitConfig { .. } => CONFIG_TIMEOUT,
@@ -166,6 +186,9 @@ impl Query {
     }
 
     pub(super) const fn is_privileged(&self) -> bool {
+        if let Self::InTenant { query, .. } = self {
+            return query.is_privileged();
+        }
         matches!(
             self,
             Self::Drain(_)

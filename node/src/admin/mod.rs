@@ -6,6 +6,8 @@
 //! `caller` for the audit log. `throttle` limits `login` and `oidc`, and `publish_tally` limits the
 //! audit entries for publishes.
 //!
+//! A handler that acts on one tenant takes a `scope`. All others are closed to tenants.
+//!
 //! A handler whose change can discard acknowledged messages calls `discard` first.
 //!
 //! A handler must enforce its own timeout: the server waits for as long as the client does.
@@ -53,9 +55,13 @@ mod recovery;
 mod revocations;
 mod rule_info;
 mod safe_stop;
+mod scope;
 mod search;
 mod shards;
 mod stats_history;
+mod tenant_deletion;
+mod tenant_usage;
+mod tenants;
 mod throttle;
 mod tokens;
 mod tunnel;
@@ -84,6 +90,7 @@ pub(crate) use self::objects::workers::start as start_workers;
 pub(crate) use self::rebalance::run as run_rebalances;
 pub(crate) use self::recovery::summary;
 pub(crate) use self::safe_stop::wait_until_safe_to_stop;
+pub(crate) use self::tenant_deletion::run as run_tenant_deletions;
 use self::tunnel::{QueryHandler, TunnelServer};
 
 /// Builds the node's admin API, and starts to serve the other members.
@@ -124,6 +131,7 @@ fn router(local_node: Arc<LocalNode>) -> OpenApiRouter {
         .merge(recovery::router())
         .merge(revocations::router())
         .merge(safe_stop::router())
+        .merge(tenants::router())
         .merge(tokens::router())
         .merge(shards::router())
         .merge(upgrade::router())

@@ -11,12 +11,14 @@ use quorate_admin::api::{
 use quorate_admin::{HttpError, JsonBody, Peer};
 use quorate_auth::oidc::{OidcError, Provider, Ticket, Verified};
 use quorate_model::admin::{AdminCommand, PersonLogin};
+use quorate_model::ids::TenantId;
 use utoipa_axum::routes;
 
 use super::api_keys::api_role;
 use super::local_node::{HandlerState, LocalNode, Router};
 use super::login::NewLogin;
 use super::oidc_state::Outcome;
+use super::scope::inactive_tenant;
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -89,8 +91,9 @@ async fn finish_oidc_login(
         refuse(&node, &error)
     })?;
     let key = issue(&node, &peer, provider.issuer(), verified).await;
-    node.oidc.count(match key {
+    node.oidc.count(match &key {
         Ok(_) => Outcome::Success,
+        Err(problem) if *problem == inactive_tenant() => Outcome::Denied,
         Err(_) => Outcome::Unavailable,
     });
     Ok(Json(key?))
@@ -103,9 +106,20 @@ async fn issue(
     verified: Verified,
 ) -> Result<NewApiKey, Problem> {
     let is_outage = !node.quorum.is_current().await;
+    let tenant = match &verified.grant.tenant {
+        None => TenantId::DEFAULT,
+        Some(name) => {
+            let found = node.view(|view| Some(view.policy().tenants().find(name.as_str())?.id))?;
+            found.ok_or_else(|| {
+                let person = verified.person.name();
+                tracing::warn!(?person, tenant = %name, "OpenID Connect login to an unknown tenant");
+                inactive_tenant()
+            })?
+        }
+    };
     let login = NewLogin::generate(node)?;
     let stored = PersonLogin {
-        person: verified.person,
+        person: verified.person.in_tenant(tenant),
         role: verified.grant.role,
         id: login.stored.id,
         hash: login.stored.hash,
@@ -113,7 +127,7 @@ async fn issue(
     };
     let key = stored.key(login.created);
     if is_outage {
-        return Ok(login.issue_without_quorum(node, peer, key));
+        return login.issue_without_quorum(node, peer, key);
     }
     let target = format!("{} ({}) from {issuer}", stored.id, api_role(stored.role));
     let command = AdminCommand::LogInPerson(Box::new(stored));

@@ -1,11 +1,13 @@
 //! Operator accounts: `/api/v1/operators`.
 
-use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use quorate_admin::api::{AdminRole, NewOperator, OperatorInfo, OperatorPassword, Problem, Secret};
+use axum::{Extension, Json};
+use quorate_admin::api::{
+    AdminRole, NewOperator, OperatorInfo, OperatorPassword, Problem, Secret, TenantParam,
+};
 use quorate_admin::{JsonBody, PathParam};
-use quorate_model::access::{PasswordHash, UserName};
+use quorate_model::access::{PasswordHash, Tenants, UserName};
 use quorate_model::admin::{AdminCommand, Operator};
 use utoipa_axum::routes;
 
@@ -13,6 +15,7 @@ use super::access::hash;
 use super::api_keys::{api_role, stored_role};
 use super::caller::Caller;
 use super::local_node::{Consistency, HandlerState, Router};
+use super::scope::{Scope, owner_name};
 
 const MIN_PASSWORD_CHARS: usize = 12;
 
@@ -23,21 +26,23 @@ pub(super) fn router() -> Router {
         .routes(routes!(remove_operator))
 }
 
-/// Add an operator account.
+/// Add an operator account. One in a tenant other than `default` is confined to it.
 #[utoipa::path(
     post,
     path = "/api/v1/operators",
     tag = "credentials",
+    params(TenantParam),
     request_body = NewOperator,
     responses((status = CREATED, body = OperatorInfo), Problem)
 )]
 async fn add_operator(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     JsonBody(request): JsonBody<NewOperator>,
 ) -> Result<(StatusCode, Json<OperatorInfo>), Problem> {
-    let name = parse_name(request.name)?;
-    let info = operator_info(&name, request.role);
+    let name = parse_name(scope, &request.name)?;
+    let info = node.view(|view| operator_info(view.policy().tenants(), &name, request.role))?;
     let operator = Operator {
         role: stored_role(request.role),
         password: hash_new_password(request.password).await?,
@@ -50,22 +55,33 @@ async fn add_operator(
 }
 
 /// List the operator accounts, sorted by name.
+///
+/// Without a tenant, the list also has the operators of all tenants.
 #[utoipa::path(
     get,
     path = "/api/v1/operators",
     tag = "credentials",
+    params(TenantParam),
     responses((status = OK, body = Vec<OperatorInfo>), Problem)
 )]
 async fn list_operators(
     State(node): HandlerState,
     consistency: Consistency,
+    scope: Scope,
+    Extension(selected): Extension<TenantParam>,
 ) -> Result<Json<Vec<OperatorInfo>>, Problem> {
     let operators = node.read_with(consistency, |state| {
         let operators = state.operators();
-        let infos = operators.map(|(name, operator)| operator_info(name, api_role(operator.role)));
+        let operators = operators
+            .filter(|(name, _)| selected.tenant.is_none() || name.tenant() == scope.tenant);
+        let tenants = state.view().policy().tenants();
+        let infos =
+            operators.map(|(name, operator)| operator_info(tenants, name, api_role(operator.role)));
         infos.collect::<Vec<_>>()
     });
-    operators.await.map(Json)
+    let mut operators = operators.await?;
+    operators.sort_by(|a, b| (&a.tenant, &a.name).cmp(&(&b.tenant, &b.name)));
+    Ok(Json(operators))
 }
 
 /// Change an operator's password, and end its logins.
@@ -73,17 +89,18 @@ async fn list_operators(
     post,
     path = "/api/v1/operators/{name}/password",
     tag = "credentials",
-    params(("name" = String, Path, description = "Operator name")),
+    params(("name" = String, Path, description = "Operator name"), TenantParam),
     request_body = OperatorPassword,
     responses((status = NO_CONTENT, description = "Password changed"), Problem)
 )]
 async fn set_operator_password(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     PathParam(name): PathParam<String>,
     JsonBody(request): JsonBody<OperatorPassword>,
 ) -> Result<StatusCode, Problem> {
-    let name = parse_name(name)?;
+    let name = parse_name(scope, &name)?;
     let target = name.to_string();
     let password = hash_new_password(request.password).await?;
     let command = AdminCommand::SetPassword { name, password };
@@ -97,15 +114,16 @@ async fn set_operator_password(
     delete,
     path = "/api/v1/operators/{name}",
     tag = "credentials",
-    params(("name" = String, Path, description = "Operator name")),
+    params(("name" = String, Path, description = "Operator name"), TenantParam),
     responses((status = NO_CONTENT, description = "Account removed"), Problem)
 )]
 async fn remove_operator(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     PathParam(name): PathParam<String>,
 ) -> Result<StatusCode, Problem> {
-    let name = parse_name(name)?;
+    let name = parse_name(scope, &name)?;
     let target = name.to_string();
     let command = AdminCommand::RemoveOperator { name };
     node.change_credentials(&caller, "operator.remove", target, command)
@@ -123,14 +141,16 @@ async fn hash_new_password(password: Secret) -> Result<PasswordHash, Problem> {
     hash(password).await
 }
 
-fn operator_info(name: &UserName, role: AdminRole) -> OperatorInfo {
+fn operator_info(tenants: &Tenants, name: &UserName, role: AdminRole) -> OperatorInfo {
     OperatorInfo {
-        id: name.to_string(),
-        name: name.to_string(),
+        id: tenants.full_name(name.as_str()),
+        name: name.plain().to_owned(),
         role,
+        tenant: owner_name(tenants, name.tenant()),
     }
 }
 
-fn parse_name(name: String) -> Result<UserName, Problem> {
-    UserName::new(name).map_err(|error| Problem::usage(format!("invalid operator name: {error}")))
+fn parse_name(scope: Scope, name: &str) -> Result<UserName, Problem> {
+    UserName::in_tenant(scope.tenant, name)
+        .map_err(|error| Problem::usage(format!("invalid operator name: {error}")))
 }

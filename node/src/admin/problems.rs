@@ -6,6 +6,7 @@ use std::fmt::Display;
 use quorate_admin::api::{Code, Problem};
 use quorate_core::ProposeError;
 use quorate_core::{InitError, JoinError, LeaveError, NodeError, OperationError, QueryError};
+use quorate_model::access::TenantRejection;
 use quorate_model::access::command::AccessRejection;
 use quorate_model::admin::AdminRejection;
 use quorate_model::cluster::rules::{JoinRefusal, LeaveRefusal};
@@ -216,7 +217,7 @@ pub(crate) fn from_query_error(error: &QueryError) -> Problem {
     }
 }
 
-fn from_admin_rejection(rejection: &AdminRejection) -> Problem {
+pub(super) fn from_admin_rejection(rejection: &AdminRejection) -> Problem {
     let problem = |code| Problem::new(code, rejection.to_string());
     match rejection {
         AdminRejection::NoSuchKey(_) => problem(Code::NotFound).with_hint(UNKNOWN_KEY_HINT),
@@ -247,6 +248,7 @@ pub(super) fn from_rejection(rejection: &Rejection) -> Problem {
         Rejection::Resize(ResizeRejection::TooManyShards { .. }) => {
             Problem::new(Code::Usage, rejection.to_string())
         }
+        Rejection::TenantDeleted => Problem::new(Code::Conflict, rejection.to_string()),
         Rejection::NoSuchClient => {
             Problem::new(Code::NotFound, rejection.to_string()).with_hint(UNKNOWN_CLIENT_HINT)
         }
@@ -257,14 +259,19 @@ pub(super) fn from_rejection(rejection: &Rejection) -> Problem {
 fn from_catalog_rejection(rejection: &CatalogRejection) -> Problem {
     let problem = |code| Problem::new(code, rejection.to_string());
     match rejection {
-        CatalogRejection::Exists(kind, name) => problem(Code::Conflict)
-            .with_hint(format!("to change it, run `quorate {kind} update {name}`")),
+        CatalogRejection::Exists(kind, name) => {
+            let name = name.plain();
+            problem(Code::Conflict)
+                .with_hint(format!("to change it, run `quorate {kind} update {name}`"))
+        }
         CatalogRejection::Deleted
         | CatalogRejection::NoStream(_)
         | CatalogRejection::NoSchema(_) => problem(Code::NotFound),
         CatalogRejection::Changed => problem(Code::TryAgain),
         CatalogRejection::FixedSetting
         | CatalogRejection::FixedStream
+        | CatalogRejection::FixedSpan
+        | CatalogRejection::TenantShare
         | CatalogRejection::TooManyPartitions
         | CatalogRejection::StreamInUse(_)
         | CatalogRejection::SchemaInUse(_)
@@ -272,6 +279,25 @@ fn from_catalog_rejection(rejection: &CatalogRejection) -> Problem {
         | CatalogRejection::TooManySinks
         | CatalogRejection::TooMany => problem(Code::Conflict),
         CatalogRejection::Invalid(_) => problem(Code::Usage),
+    }
+}
+
+fn from_tenant_rejection(rejection: &TenantRejection) -> Problem {
+    let problem = |code| Problem::new(code, rejection.to_string());
+    match rejection {
+        TenantRejection::Exists(name) => problem(Code::Conflict)
+            .with_hint(format!("to change it, run `quorate tenant update {name}`")),
+        TenantRejection::Reserved(_) => problem(Code::Usage).with_hint("choose another name"),
+        TenantRejection::AmbiguousLogin(_) => problem(Code::Conflict)
+            .with_hint("choose another name; for a user or operator of a tenant, pass --tenant"),
+        TenantRejection::TooManyRulesInScope => problem(Code::Conflict).with_hint(
+            "combine rules by using wildcards, ${username} or ${clientid} in their topics",
+        ),
+        TenantRejection::Changed => problem(Code::TryAgain),
+        TenantRejection::LongList => problem(Code::Usage),
+        TenantRejection::Deleted
+        | TenantRejection::TooMany
+        | TenantRejection::AuthorityInUse(_) => problem(Code::Conflict),
     }
 }
 
@@ -308,6 +334,7 @@ fn from_access_rejection(rejection: &AccessRejection) -> Problem {
             Code::Usage,
             "see the limits in docs/guides/authorization.md",
         ),
+        AccessRejection::Tenant(rejection) => return from_tenant_rejection(rejection),
         AccessRejection::ImportInProgress => (Code::TryAgain, "try again when it has finished"),
         AccessRejection::ImportDiscarded => (Code::TryAgain, STATUS_HINT),
     };

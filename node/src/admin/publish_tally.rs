@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_admin::api::PublishRequest;
+use quorate_model::ids::TenantId;
 
 use super::caller::Caller;
 
@@ -42,11 +43,11 @@ struct Total {
     bytes: u64,
 }
 
-/// Has one row per actor that has published in this period or the last, so the limits on API keys
-/// and operators bound it.
+/// Has one row per actor and tenant in which it has published in this period or the last, so the
+/// limits on API keys, operators and tenants bound it.
 #[derive(Default)]
 pub(super) struct PublishTally {
-    actors: Mutex<BTreeMap<String, ActorTally>>,
+    actors: Mutex<BTreeMap<(TenantId, String), ActorTally>>,
 }
 
 struct ActorTally {
@@ -89,7 +90,7 @@ impl PublishTally {
     /// Returns the target of the message's own audit entry, or `None` if it joins a summary.
     pub(super) fn add(&self, caller: &Caller, message: AuditedMessage) -> Option<String> {
         let mut actors = self.actors.lock();
-        let entry = actors.entry(caller.identity.actor.clone());
+        let entry = actors.entry((caller.tenant, caller.identity.actor.clone()));
         let tally = entry.or_insert_with(|| ActorTally {
             caller: caller.clone(),
             single_entries_left: MAX_SINGLE_ENTRIES,

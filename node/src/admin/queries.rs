@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_core::DiscardMode;
 use quorate_model::admin::PUBLISH_ACTION;
-use quorate_model::ids::{NodeId, ObjectId};
+use quorate_model::ids::{NodeId, ObjectId, TenantId};
 use quorate_transport::KnownPeer;
 
 use super::caller::Caller;
@@ -12,7 +12,7 @@ use super::members::{Query, encode};
 use super::messaging::{clients, diagnosis, publish, routes, subscribers, trace, traffic};
 use super::monitoring::{report, scrub};
 use super::objects::{births, roll_call, workers};
-use super::{config, drain, fault_tolerance, safe_stop};
+use super::{config, drain, fault_tolerance, safe_stop, tenant_usage};
 
 /// Returns an empty response for a malformed or forbidden query. `from` is `None` for this node.
 pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u8]) -> Bytes {
@@ -25,36 +25,25 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
         Query::Report => encode(&report::local_report(node)),
         Query::Stats { after_ms } => encode(&Ok(node.stats.after(after_ms))),
         Query::Config => encode(&Ok(config::local_config(node))),
-        Query::Clients {
-            ids,
-            include_details,
-        } => encode(&clients::local_clients(node, ids, include_details).await),
-        Query::Kick { client } => encode(&clients::kick_locally(node, client).await),
-        Query::Disconnects { client, limit } => {
-            encode(&clients::local_disconnects(node, client, limit))
+        Query::InTenant { tenant, query } => {
+            answer_in_tenant(node, TenantId::new(tenant), *query).await
         }
-        Query::ClientRecords { client, addresses } => {
-            encode(&diagnosis::local_records(node, &client, &addresses).await)
-        }
-        Query::Subscribers(query) => encode(&subscribers::local_subscribers(node, &query).await),
-        Query::UnownedSubscribers(query) => {
-            encode(&subscribers::unowned_subscribers(node, &query).await)
-        }
-        Query::GroupMembers(groups) => encode(&routes::local_member_counts(node, groups)),
-        Query::GroupLoads(groups) => encode(&routes::local_group_loads(node, groups).await),
-        Query::GroupBacklogs(groups) => encode(&routes::group_backlogs(node, groups).await),
-        Query::RankClients(query) => encode(&traffic::rank_local_clients(node, query).await),
-        Query::RankTopics => encode(&traffic::local_topic_rates(node)),
-        Query::PollTopicTree { actor, request } => {
-            encode(&traffic::poll_local_tree(node, actor, &request))
-        }
-        Query::PollTrace {
-            id,
-            request,
-            cursor,
-        } => encode(&trace::poll_locally(node, id, &request, cursor)),
-        Query::StopTrace { id } => encode(&node.broker().map(|broker| broker.tracer().stop(id))),
-        Query::Publish(request) => encode(&publish::publish_locally(node, &request).await),
+        Query::Clients { .. }
+        | Query::Kick { .. }
+        | Query::Disconnects { .. }
+        | Query::ClientRecords { .. }
+        | Query::Subscribers(_)
+        | Query::UnownedSubscribers(_)
+        | Query::GroupMembers(_)
+        | Query::GroupLoads(_)
+        | Query::GroupBacklogs(_)
+        | Query::RankClients(_)
+        | Query::RankTopics
+        | Query::Publish(_)
+        | Query::TestConnection(..)
+        | Query::PollTopicTree { .. }
+        | Query::PollTrace { .. }
+        | Query::StopTrace { .. } => answer_in_tenant(node, TenantId::DEFAULT, query).await,
         Query::OutageLogin { key_hash } => encode(&Ok(node.quorum.outage_login(&key_hash))),
         Query::Replicas => encode(&safe_stop::local_replicas(node).await),
         Query::LedGroups => encode(&node.core().map(fault_tolerance::led_groups)),
@@ -107,9 +96,6 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
         Query::ReconcileWorker { id } => {
             encode(&workers::reconcile_locally(node, ObjectId::new(id)).await)
         }
-        Query::TestConnection(kind, settings) => {
-            encode(&workers::test_locally(node, kind, &settings).await)
-        }
         Query::ConnectorState {
             id,
             secrets_version,
@@ -122,9 +108,63 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
         Query::RepeatConnected { sink, clients } => {
             encode(&roll_call::repeat_locally(node, ObjectId::new(sink), clients).await)
         }
+        Query::TenantClients(ids) => encode(&tenant_usage::core_usage(node, &ids)),
+        Query::TenantLoad(ids) => encode(&Ok(tenant_usage::node_usage(node, &ids))),
+        Query::TenantsInUse => encode(&tenant_usage::local_tenants_in_use(node)),
         Query::Relay {
             node: target,
             query,
         } => node.members.relay(NodeId::new(target), &query).await,
+    }
+}
+
+/// Returns an empty response for a query that does not concern one tenant.
+async fn answer_in_tenant(node: &LocalNode, tenant: TenantId, query: Query) -> Bytes {
+    match query {
+        Query::Clients {
+            ids,
+            include_details,
+        } => encode(&clients::local_clients(node, tenant, &ids, include_details).await),
+        Query::Kick { client } => encode(&clients::kick_locally(node, tenant, &client).await),
+        Query::Disconnects { client, limit } => {
+            let client = client.as_deref();
+            encode(&clients::local_disconnects(node, tenant, client, limit))
+        }
+        Query::ClientRecords { client, addresses } => {
+            encode(&diagnosis::local_records(node, tenant, &client, &addresses).await)
+        }
+        Query::Subscribers(query) => {
+            encode(&subscribers::local_subscribers(node, tenant, &query).await)
+        }
+        Query::UnownedSubscribers(query) => {
+            encode(&subscribers::unowned_subscribers(node, tenant, &query).await)
+        }
+        Query::GroupMembers(groups) => encode(&routes::local_member_counts(node, tenant, &groups)),
+        Query::GroupLoads(groups) => {
+            encode(&routes::local_group_loads(node, tenant, &groups).await)
+        }
+        Query::GroupBacklogs(groups) => {
+            encode(&routes::group_backlogs(node, tenant, &groups).await)
+        }
+        Query::RankClients(query) => {
+            encode(&traffic::rank_local_clients(node, tenant, query).await)
+        }
+        Query::RankTopics => encode(&traffic::local_topic_rates(node, tenant)),
+        Query::PollTopicTree { actor, request } => {
+            encode(&traffic::poll_local_tree(node, tenant, actor, &request))
+        }
+        Query::PollTrace {
+            id,
+            request,
+            cursor,
+        } => encode(&trace::poll_locally(node, tenant, id, &request, cursor)),
+        Query::StopTrace { id } => {
+            encode(&node.broker().map(|broker| broker.tracer().stop(tenant, id)))
+        }
+        Query::TestConnection(kind, settings) => {
+            encode(&workers::test_locally(node, tenant, kind, &settings).await)
+        }
+        Query::Publish(request) => encode(&publish::publish_locally(node, tenant, &request).await),
+        _ => Bytes::new(),
     }
 }

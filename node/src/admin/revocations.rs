@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use quorate_admin::api::{
     Applied, Code, DiscardOptions, Problem, Purged, ReinstateRequest, RevocationInfo,
-    RevocationPage, RevokeRequest, UserRevoked,
+    RevocationPage, RevokeRequest, TenantParam, UserRevoked,
 };
 use quorate_admin::{JsonBody, PageRequest};
 use quorate_model::access::command::Edit;
@@ -25,8 +25,10 @@ use super::access::{apply, blocking, local_policy, require_finalized, try_again}
 use super::caller::Caller;
 use super::discard::{self, Loss};
 use super::local_node::{HandlerState, LocalNode, Router};
-use super::objects::held_back;
+use super::objects::held_back::{self, Authors};
 use super::objects::messages::resolve_matching;
+use super::scope::Scope;
+use super::users::parse_name;
 
 /// Ends before the client's timeout.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(500);
@@ -42,29 +44,31 @@ pub(super) fn router() -> Router {
 /// List the names that have been revoked.
 #[utoipa::path(
     get, path = "/api/v1/revocations", tag = "access",
-    params(PageRequest),
+    params(PageRequest, TenantParam),
     responses((status = OK, body = RevocationPage), Problem)
 )]
 async fn list_revocations(
     State(node): HandlerState,
+    scope: Scope,
     page: PageRequest,
 ) -> Result<Json<RevocationPage>, Problem> {
-    let from = page.from.as_deref().map(UserName::new).transpose();
-    let from = from.map_err(Problem::usage)?;
+    let tenant = scope.tenant;
+    let from = page.from.as_deref().map(|name| parse_name(tenant, name));
+    let from = from.transpose()?;
     let policy = local_policy(&node)?;
     let to_info = |(name, revoked): (&UserName, &RevokedUser)| RevocationInfo {
-        id: name.to_string(),
+        id: name.plain().to_owned(),
         // It is a time of day already.
         time: ClockOffset::default().format(revoked.time),
         new_password: policy.user(name).is_some() && !policy.has_revoked_password(name),
         reinstated: revoked.reinstated.is_some(),
     };
-    let rows = policy.revoked_users_from(from.as_ref());
+    let rows = policy.revoked_users_of(tenant, from.as_ref().map_or("", UserName::as_str));
     let mut revocations: Vec<_> = rows.take(page.limit as usize + 1).map(to_info).collect();
     let next = page.truncate(&mut revocations, |revocation| revocation.id.clone());
     Ok(Json(RevocationPage {
         revocations,
-        total: policy.revoked_user_count() as u64,
+        total: policy.counts(tenant).revoked_users as u64,
         next,
     }))
 }
@@ -75,16 +79,17 @@ async fn list_revocations(
 /// held back. A stored user can log in again with a new password.
 #[utoipa::path(
     post, path = "/api/v1/revocations", tag = "access",
-    params(DiscardOptions),
+    params(DiscardOptions, TenantParam),
     request_body = RevokeRequest,
     responses((status = OK, body = UserRevoked), Problem)
 )]
 async fn revoke_user(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
     JsonBody(request): JsonBody<RevokeRequest>,
 ) -> Result<Json<UserRevoked>, Problem> {
-    let name = UserName::new(request.name.as_str()).map_err(Problem::usage)?;
+    let name = parse_name(scope.tenant, &request.name)?;
     if name.is_source() {
         let problem =
             Problem::usage("this is the name of a source, with which no client can log in");
@@ -108,7 +113,7 @@ async fn revoke_user(
     Ok(Json(UserRevoked {
         id: request.name,
         stored_user: policy.user(&name).is_some(),
-        held_back: held_back::count(&node, &policy, None, Some(&name)).await,
+        held_back: held_back::count(&node, &policy, None, Authors::User(&name)).await,
         purged,
         unconfirmed,
     }))
@@ -120,20 +125,22 @@ async fn revoke_user(
 /// set.
 #[utoipa::path(
     post, path = "/api/v1/revocations/reinstate", tag = "access",
+    params(TenantParam),
     request_body = ReinstateRequest,
     responses((status = OK, body = Applied), Problem)
 )]
 async fn reinstate_user(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
     JsonBody(request): JsonBody<ReinstateRequest>,
 ) -> Result<Json<Applied>, Problem> {
-    let name = UserName::new(request.name.as_str()).map_err(Problem::usage)?;
+    let name = parse_name(scope.tenant, &request.name)?;
     require_finalized(&node, "users cannot be reinstated").await?;
     let (target, edit) = if request.undo {
         (format!("{name} (undo)"), Edit::UndoRevocation { name })
     } else {
-        (request.name, Edit::ReinstateUser { name })
+        (name.to_string(), Edit::ReinstateUser { name })
     };
     let (_, unconfirmed) = apply(&node, &caller, "user.reinstate", target, edit).await?;
     Ok(Json(Applied {
@@ -219,7 +226,8 @@ async fn clear_retained(node: &LocalNode, name: &UserName) -> Result<u64, Proble
     Ok(topics.len() as u64)
 }
 
-/// Applies `action` to the messages of `name` in the object shards.
+/// Applies `action` to the delayed messages of `name`, and to those in its tenant's objects. A sink
+/// over all tenants is the cluster operator's, and a tenant must not erase its records.
 async fn resolve_stored(
     node: &LocalNode,
     name: &UserName,
@@ -235,6 +243,7 @@ async fn resolve_stored(
     let objects: Vec<(ObjectId, ObjectKind)> = node.view(|view| {
         let objects = view.catalog().iter();
         objects
+            .filter(|object| object.name.tenant() == name.tenant())
             .map(|object| (object.id, object.spec.kind()))
             .collect()
     })?;

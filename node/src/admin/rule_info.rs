@@ -21,7 +21,7 @@ pub(super) fn rule_info(stored: &StoredRule) -> RuleInfo {
     };
     let levels = QOS_LEVELS.into_iter().filter(|qos| rule.qos.contains(*qos));
     RuleInfo {
-        id: stored.id.get(),
+        id: stored.id.number(),
         priority: stored.priority,
         source: source_info(stored.source),
         permission: match rule.permission {

@@ -4,15 +4,15 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
-    Applied, DiscardOptions, ImportFormat, NewUser, Problem, Secret, UserCreated, UserImport,
-    UserInfo, UserPage, UserUpdate, UsersImported,
+    Applied, DiscardOptions, ImportFormat, NewUser, Problem, Secret, TenantParam, UserCreated,
+    UserImport, UserInfo, UserPage, UserUpdate, UsersImported,
 };
 use quorate_admin::{JsonBody, PageRequest, QueryParams};
 use quorate_auth::import::{EmqxHashing, emqx_users, mosquitto_users};
 use quorate_auth::password;
 use quorate_model::access::command::{AccessRejection, Edit};
 use quorate_model::access::{ManagedBy, Policy, User, UserName};
-use quorate_model::ids::Timestamp;
+use quorate_model::ids::{TenantId, Timestamp};
 use quorate_model::state::reply::Rejection;
 use serde::Deserialize;
 use utoipa_axum::routes;
@@ -22,8 +22,9 @@ use super::caller::Caller;
 use super::discard;
 use super::import::{Draft, hash_users, invalid_file};
 use super::local_node::{HandlerState, LocalNode, Router};
-use super::objects::held_back;
+use super::objects::held_back::{self, Authors};
 use super::problems::from_rejection;
+use super::scope::Scope;
 use super::search::Search;
 
 const MAX_KEEP_OLD_SECONDS: u64 = 366 * 24 * 60 * 60;
@@ -40,15 +41,18 @@ pub(super) fn router() -> Router {
     get,
     path = "/api/v1/users",
     tag = "access",
-    params(Search, PageRequest),
+    params(Search, PageRequest, TenantParam),
     responses((status = OK, body = UserPage), Problem)
 )]
 async fn list_users(
     State(node): HandlerState,
+    scope: Scope,
     Search { search }: Search,
     page: PageRequest,
 ) -> Result<Json<UserPage>, Problem> {
-    let from = page.from.as_deref().map(parse_name).transpose()?;
+    let tenant = scope.tenant;
+    let from = page.from.as_deref().map(|name| parse_name(tenant, name));
+    let from = from.transpose()?;
     let policy = local_policy(&node)?;
     let clock_offset = node.cluster.clock_offset();
     blocking(move || {
@@ -56,7 +60,7 @@ async fn list_users(
             let until = policy.old_password(name).map(|old| old.until);
             let expiry = until.filter(|until| *until != Timestamp::NEVER);
             UserInfo {
-                id: name.to_string(),
+                id: name.plain().to_owned(),
                 superuser: user.is_superuser,
                 scheme: password::scheme(&user.password).to_owned(),
                 source: source_info(user.source),
@@ -65,7 +69,8 @@ async fn list_users(
                 revoked: policy.has_revoked_password(name),
             }
         };
-        let (users, total) = policy.search_users(&search, from.as_ref(), page.limit as usize + 1);
+        let limit = page.limit as usize + 1;
+        let (users, total) = policy.search_users(tenant, &search, from.as_ref(), limit);
         let mut users: Vec<UserInfo> = users.into_iter().map(to_info).collect();
         let next = page.truncate(&mut users, |user| user.id.clone());
         let total = total as u64;
@@ -79,25 +84,30 @@ async fn list_users(
     post,
     path = "/api/v1/users",
     tag = "access",
+    params(TenantParam),
     request_body = NewUser,
     responses((status = CREATED, body = UserCreated), Problem)
 )]
 async fn add_user(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
     JsonBody(request): JsonBody<NewUser>,
 ) -> Result<(StatusCode, Json<UserCreated>), Problem> {
+    let name = UserName::for_user(&request.name).map_err(Problem::usage)?;
+    let name = name.moved_to(scope.tenant);
     let edit = Edit::AddUser {
-        name: UserName::for_user(&request.name).map_err(Problem::usage)?,
+        name: name.clone(),
         password: hash(request.password).await?,
         is_superuser: request.superuser,
         replace: false,
     };
-    let first_user = !current_policy(&node).await?.settings().has_had_users;
+    let policy = current_policy(&node).await?;
+    let first_user = !policy.settings_of(scope.tenant).has_had_users;
     let target = if request.superuser {
-        format!("{} (superuser)", request.name)
+        format!("{name} (superuser)")
     } else {
-        request.name.clone()
+        name.to_string()
     };
     let (_, unconfirmed) = apply(&node, &caller, "user.add", target, edit).await?;
     let created = UserCreated {
@@ -113,15 +123,17 @@ async fn add_user(
     post,
     path = "/api/v1/users/update",
     tag = "access",
+    params(TenantParam),
     request_body = UserUpdate,
     responses((status = OK, body = Applied), Problem)
 )]
 async fn update_user(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
     JsonBody(request): JsonBody<UserUpdate>,
 ) -> Result<Json<Applied>, Problem> {
-    let name = parse_name(&request.name)?;
+    let name = parse_name(scope.tenant, &request.name)?;
     let user = name.clone();
     let UserUpdate {
         password,
@@ -147,7 +159,7 @@ async fn update_user(
     };
     let before = local_policy(&node)?;
     let (_, unconfirmed) = apply(&node, &caller, "user.update", target, edit).await?;
-    let held_back = held_back::since(&node, &before, Some(&user)).await?;
+    let held_back = held_back::since(&node, &before, Authors::User(&user)).await?;
     Ok(Json(Applied {
         unconfirmed,
         held_back,
@@ -220,15 +232,16 @@ struct NameQuery {
     delete,
     path = "/api/v1/users",
     tag = "access",
-    params(("name" = String, Query, description = "User name"), DiscardOptions),
+    params(("name" = String, Query, description = "User name"), DiscardOptions, TenantParam),
     responses((status = OK, body = Applied), Problem)
 )]
 async fn remove_user(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
     QueryParams(query): QueryParams<NameQuery>,
 ) -> Result<Json<Applied>, Problem> {
-    let name = parse_name(&query.name)?;
+    let name = parse_name(scope.tenant, &query.name)?;
     // The removal of any other user is going to be rejected.
     let policy = current_policy(&node).await?;
     if policy
@@ -238,8 +251,8 @@ async fn remove_user(
         discard::check(&caller, discard::of_users(&node, vec![name.clone()])).await?;
     }
     let edit = Edit::RemoveUser { name: name.clone() };
-    let (_, unconfirmed) = apply(&node, &caller, "user.remove", query.name, edit).await?;
-    let held_back = held_back::since(&node, &policy, Some(&name)).await?;
+    let (_, unconfirmed) = apply(&node, &caller, "user.remove", name.to_string(), edit).await?;
+    let held_back = held_back::since(&node, &policy, Authors::User(&name)).await?;
     Ok(Json(Applied {
         unconfirmed,
         held_back,
@@ -253,17 +266,19 @@ async fn remove_user(
     post,
     path = "/api/v1/users/import",
     tag = "access",
-    params(UserImport),
+    params(UserImport, TenantParam),
     request_body(content = String, content_type = "text/plain", description = "The file"),
     responses((status = OK, body = UsersImported), Problem)
 )]
 async fn import_users(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
     QueryParams(options): QueryParams<UserImport>,
     text: String,
 ) -> Result<Json<UsersImported>, Problem> {
     node.core()?;
+    let tenant = scope.tenant;
     let format = options.format;
     let hashing = emqx_hashing(&options)?;
     let users = blocking(move || match format {
@@ -274,9 +289,9 @@ async fn import_users(
     let users = hash_users(users, None).await?;
     let imported = users.len() as u64;
     let (draft, policy) = Draft::begin(&node, ManagedBy::Api).await?;
-    let first_user = imported > 0 && !policy.settings().has_had_users;
+    let first_user = imported > 0 && !policy.settings_of(tenant).has_had_users;
     let before = policy.clone();
-    let (edits, replaced) = blocking(move || Ok(edits_to_add(users, &policy))).await?;
+    let (edits, replaced) = blocking(move || Ok(edits_to_add(tenant, users, &policy))).await?;
     let target = format!("{} users: {imported}", format.as_str());
     let revision = draft.commit(edits, &caller, "user.import", target).await?;
     Ok(Json(UsersImported {
@@ -284,21 +299,30 @@ async fn import_users(
         replaced,
         first_user,
         unconfirmed: confirm(&node, revision).await?,
-        held_back: held_back::since(&node, &before, None).await?,
+        held_back: held_back::since(&node, &before, Authors::All(tenant)).await?,
     }))
 }
 
-/// Returns the edits that add or replace `users`, and how many of those users already exist.
-fn edits_to_add(users: Vec<(UserName, User)>, policy: &Policy) -> (Vec<Edit>, u64) {
-    let existing = users.iter().filter(|(name, _)| policy.user(name).is_some());
-    let replaced = existing.count() as u64;
-    let edits = users.into_iter().map(|(name, user)| Edit::AddUser {
-        name,
-        password: user.password,
-        is_superuser: user.is_superuser,
-        replace: true,
-    });
-    (edits.collect(), replaced)
+/// Returns the edits that add or replace `users` in `tenant`, and how many of those users already
+/// exist there.
+fn edits_to_add(
+    tenant: TenantId,
+    users: Vec<(UserName, User)>,
+    policy: &Policy,
+) -> (Vec<Edit>, u64) {
+    let mut edits = Vec::with_capacity(users.len());
+    let mut replaced = 0;
+    for (name, user) in users {
+        let name = name.moved_to(tenant);
+        replaced += u64::from(policy.user(&name).is_some());
+        edits.push(Edit::AddUser {
+            name,
+            password: user.password,
+            is_superuser: user.is_superuser,
+            replace: true,
+        });
+    }
+    (edits, replaced)
 }
 
 fn emqx_hashing(options: &UserImport) -> Result<Option<EmqxHashing>, Problem> {
@@ -319,6 +343,38 @@ fn emqx_hashing(options: &UserImport) -> Result<Option<EmqxHashing>, Problem> {
     }
 }
 
-fn parse_name(name: &str) -> Result<UserName, Problem> {
-    UserName::new(name).map_err(Problem::usage)
+pub(super) fn parse_name(tenant: TenantId, name: &str) -> Result<UserName, Problem> {
+    UserName::in_tenant(tenant, name).map_err(Problem::usage)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::access::PasswordHash;
+    use quorate_model::access::command::PolicyChange;
+
+    use super::*;
+
+    #[test]
+    fn import_replaces_no_user_of_another_tenant() {
+        let name = UserName::new("root").unwrap();
+        let user = User {
+            password: PasswordHash::new("hash"),
+            is_superuser: true,
+            source: ManagedBy::Api,
+        };
+        let mut policy = Policy::default();
+        policy.apply(PolicyChange::UserSet(name.clone(), user.clone()));
+        let tenant = TenantId::new(1);
+        let (edits, replaced) = edits_to_add(tenant, vec![(name, user)], &policy);
+        assert_eq!(replaced, 0);
+        assert!(matches!(&edits[..], [Edit::AddUser { name, .. }] if name.tenant() == tenant));
+    }
+
+    #[test]
+    fn imported_name_cannot_name_a_tenant() {
+        let export = |name: &str| format!("user_id,password,is_superuser\n{name},secret,true\n");
+        assert!(emqx_users(&export("root"), None).is_ok());
+        let forged = TenantId::new(1).qualify("root");
+        assert!(emqx_users(&export(&forged), None).is_err());
+    }
 }

@@ -10,7 +10,7 @@ use crate::terminal::{Cell, Failure, Output, Table};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ApiKeyCommand {
-    /// Create an API key; its secret is shown only once
+    /// Create an API key, which --tenant confines; its secret is shown only once
     Create {
         /// What the key permits: a viewer can read, an admin can also make changes
         #[arg(long)]
@@ -97,10 +97,14 @@ pub(super) async fn run(
 }
 
 fn table(keys: &[ApiKeyInfo]) -> Table<'_, ApiKeyInfo> {
-    Table::new(keys)
+    let table = Table::new(keys)
         .left("ID", |key| &key.id)
         .left("NAME", |key| Cell::optional(key.name.as_deref()))
         .left("ROLE", |key| key.role)
         .left("CREATED", |key| &key.created)
-        .left("EXPIRES", |key| key.expires.as_deref().unwrap_or("never"))
+        .left("EXPIRES", |key| key.expires.as_deref().unwrap_or("never"));
+    if keys.iter().all(|key| key.tenant.is_none()) {
+        return table;
+    }
+    table.left("TENANT", |key| Cell::optional(key.tenant.as_deref()))
 }

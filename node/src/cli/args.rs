@@ -30,6 +30,7 @@ use super::pub_sub::subscribe::SubArgs;
 use super::retained::RetainedCommand;
 use super::routes::RouteCommand;
 use super::sessions::SessionCommand;
+use super::tenants::TenantCommand;
 use super::tokens::TokenCommand;
 use super::trace::TraceArgs;
 use super::users::UserCommand;
@@ -72,6 +73,9 @@ pub(super) enum Command {
     /// Manage the accounts that can log in to the admin API
     #[command(subcommand, arg_required_else_help = true)]
     Operator(OperatorCommand),
+    /// Manage tenants, each of which is like a broker of its own
+    #[command(subcommand, arg_required_else_help = true)]
+    Tenant(TenantCommand),
     /// Show the changes made through the admin API
     #[command(subcommand, arg_required_else_help = true)]
     Audit(AuditCommand),
@@ -241,6 +245,18 @@ mod tests {
         ] {
             let cli = Cli::try_parse_from(line.split(' ')).unwrap();
             assert_eq!(cli.global.data_dir(), PathBuf::from("/d"), "{line}");
+        }
+    }
+
+    #[test]
+    fn tenant_is_accepted_in_any_position() {
+        for line in [
+            "quorate --tenant acme user list",
+            "quorate api-key create --role admin --tenant acme",
+            "quorate sub --tenant acme a/b",
+        ] {
+            let cli = Cli::try_parse_from(line.split(' ')).unwrap();
+            assert_eq!(cli.global.tenant().as_deref(), Some("acme"), "{line}");
         }
     }
 

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use quorate_admin::AdminClient;
 use quorate_admin::api::{Problem, Secret};
 
@@ -27,6 +28,13 @@ pub(super) struct GlobalArgs {
     #[arg(env = "QUORATE_ADMIN_CA", hide_env_values = true)]
     admin_ca: Option<PathBuf>,
 
+    /// Tenant to act on [default: that of the API key, or else `default`]
+    // An empty value is an error, so that a script's unset variable does not select the default.
+    #[arg(long, global = true, value_name = "NAME")]
+    #[arg(env = "QUORATE_TENANT", hide_env_values = true)]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    tenant: Option<String>,
+
     /// Data directory of the node [env: QUORATE_NODE__DATA_DIR] [default: quorate-data]
     // The variable is not read through clap's `env`: `dev` has a `--dir` too, and must not pick up
     // a node's data directory from the environment.
@@ -45,6 +53,10 @@ impl GlobalArgs {
         configured.unwrap_or_else(|| PathBuf::from(DEFAULT_DATA_DIR))
     }
 
+    pub(super) fn tenant(&self) -> Option<String> {
+        self.tenant.clone()
+    }
+
     pub(super) const fn is_remote(&self) -> bool {
         self.admin.is_some()
     }
@@ -59,6 +71,7 @@ impl GlobalArgs {
             Some(url) => AdminClient::http(url).map_err(Problem::usage)?,
             None => AdminClient::unix(dir.join(ADMIN_SOCKET_FILE)),
         };
+        client = client.with_tenant(self.tenant());
         if let Some(ca) = &self.admin_ca {
             client = client.with_ca(ca);
         }

@@ -37,6 +37,7 @@ mod scrub;
 mod sessions;
 mod shards;
 mod status;
+mod tenants;
 mod tokens;
 mod trace;
 mod ttl;
@@ -60,7 +61,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let (output, result) = match Cli::try_parse_from(&arguments) {
         Ok(cli) => {
-            let output = Output::new(cli.global.color);
+            let output = Output::new(cli.global.color).in_tenant(cli.global.tenant());
             let result = execute(cli, &output);
             (output, result)
         }
@@ -89,6 +90,7 @@ fn execute(cli: Cli, output: &Output) -> Result<(), Failure> {
         Command::Token(command) => block_on(tokens::run(global.client()?, command, output)),
         Command::ApiKey(command) => block_on(api_keys::run(global.client()?, command, output)),
         Command::Operator(command) => block_on(operators::run(global.client()?, command, output)),
+        Command::Tenant(command) => block_on(tenants::run(global.client()?, command, output)),
         Command::Audit(command) => block_on(audit::run(global.client()?, command, output)),
         Command::Client(command) => block_on(clients::run(global.client()?, command, output)),
         Command::Session(command) => block_on(sessions::run(global.client()?, command, output)),
@@ -103,8 +105,8 @@ fn execute(cli: Cli, output: &Output) -> Result<(), Failure> {
         Command::Apply(args) => block_on(apply::run(global.client()?, args, output)),
         Command::Export => block_on(apply::export(global.client()?, output)),
         Command::Trace(args) => block_on(trace::run(global.client()?, args, output)),
-        Command::Pub(args) => block_on(pub_sub::publish::run(args)),
-        Command::Sub(args) => block_on(pub_sub::subscribe::run(args, output)),
+        Command::Pub(args) => block_on(pub_sub::publish::run(args, global.tenant())),
+        Command::Sub(args) => block_on(pub_sub::subscribe::run(args, global.tenant(), output)),
         Command::User(command) => block_on(users::run(global.client()?, command, output)),
         Command::Acl(command) => block_on(acl::run(global.client()?, command, output)),
         Command::Ban(command) => block_on(bans::run(global.client()?, command, output)),

@@ -7,13 +7,13 @@ use quorate_admin::api::{NewOperator, OperatorInfo};
 
 use super::api_keys::Role;
 use super::prompt::{confirm, read_password};
-use crate::terminal::{Failure, Output, Table, one_line};
+use crate::terminal::{Cell, Failure, Output, Table, one_line};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum OperatorCommand {
     /// Add an operator account, with a password of at least 12 characters
     Add {
-        /// Name with which the operator logs in
+        /// Name with which the operator logs in; with --tenant, it logs in as TENANT:NAME
         name: String,
         /// What the operator may do: a viewer can read, an admin can also make changes
         #[arg(long)]
@@ -72,7 +72,7 @@ pub(super) async fn run(
             if json {
                 return output.json(&added);
             }
-            let name = one_line(&added.name);
+            let name = one_line(&added.id);
             output.line(&format!(
                 "added operator {name} with the {} role",
                 added.role
@@ -100,7 +100,13 @@ pub(super) async fn run(
 }
 
 fn table(operators: &[OperatorInfo]) -> Table<'_, OperatorInfo> {
-    Table::new(operators)
+    let table = Table::new(operators)
         .left("NAME", |operator| &operator.name)
-        .left("ROLE", |operator| operator.role)
+        .left("ROLE", |operator| operator.role);
+    if operators.iter().all(|operator| operator.tenant.is_none()) {
+        return table;
+    }
+    table.left("TENANT", |operator| {
+        Cell::optional(operator.tenant.as_deref())
+    })
 }

@@ -14,7 +14,7 @@ use super::failure::Failure;
 use super::palette::{ColorChoice, Palette, Tone};
 use super::stderr::Stderr;
 use super::table::Table;
-use super::text::{escape_controls, one_line};
+use super::text::{escape_controls, one_line, with_tenant_flag};
 
 #[derive(Debug)]
 pub(crate) struct Output {
@@ -23,6 +23,8 @@ pub(crate) struct Output {
     stderr_palette: Palette,
     pub(crate) stdout_is_terminal: bool,
     stderr_is_terminal: bool,
+    /// Added to the commands that hints suggest.
+    tenant: Option<String>,
 }
 
 impl Output {
@@ -34,6 +36,18 @@ impl Output {
             stderr_palette: choice.palette(stderr_is_terminal),
             stdout_is_terminal,
             stderr_is_terminal,
+            tenant: None,
+        }
+    }
+
+    pub(crate) fn in_tenant(self, tenant: Option<String>) -> Self {
+        Self { tenant, ..self }
+    }
+
+    fn suggestion(&self, text: &str) -> String {
+        match &self.tenant {
+            Some(tenant) => with_tenant_flag(text, tenant),
+            None => text.to_owned(),
         }
     }
 
@@ -100,7 +114,7 @@ impl Output {
         if json {
             self.json(response)
         } else if table.is_empty() {
-            self.line(if_empty)
+            self.line(&self.suggestion(if_empty))
         } else {
             self.table(table)
         }
@@ -195,7 +209,7 @@ impl Output {
     }
 
     pub(crate) fn hint(&self, text: &str) {
-        self.write_labelled(Tone::Strong, "hint", text);
+        self.write_labelled(Tone::Strong, "hint", &self.suggestion(text));
     }
 
     /// Relays a log line of a child process to stderr, prefixed with `source`.

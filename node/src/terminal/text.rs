@@ -81,9 +81,39 @@ pub(crate) fn shell_word(text: &str) -> String {
     shell_quote(text)
 }
 
+/// The commands that act on one tenant.
+const SCOPED_COMMANDS: [&str; 18] = [
+    "acl", "api-key", "apply", "ban", "client", "delayed", "export", "operator", "queue",
+    "retained", "route", "schema", "session", "sink", "source", "stream", "trace", "user",
+];
+
+/// Adds `--tenant` to each `quorate` command in `text` that takes it and lacks it.
+pub(crate) fn with_tenant_flag(text: &str, tenant: &str) -> String {
+    let flag = format!("quorate --tenant {} ", shell_word(tenant));
+    let spans = text.split('`').map(|span| {
+        // Only the first can start a command. A later one may be part of a name.
+        let Some((before, command)) = span.split_once("quorate ") else {
+            return span.to_owned();
+        };
+        let group = command.split(' ').next().unwrap_or_default();
+        if !SCOPED_COMMANDS.contains(&group) || command.contains(" --tenant ") {
+            return span.to_owned();
+        }
+        [before, &flag, command].concat()
+    });
+    Vec::from_iter(spans).join("`")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn suggested_commands_stay_in_their_tenant() {
+        let text = "`quorate user list`, `quorate cluster status`, `quorate ban list --tenant b`";
+        let expected = text.replacen("quorate", "quorate --tenant a", 1);
+        assert_eq!(with_tenant_flag(text, "a"), expected);
+    }
 
     #[test]
     fn quoted_word_survives_the_shell_and_one_line() {

@@ -2,7 +2,7 @@
 
 use futures::future::BoxFuture;
 use quorate_connectors::{BirthStore, ClientDirectory, Host, LocalBroker, Unavailable};
-use quorate_model::ids::{ObjectId, Timestamp};
+use quorate_model::ids::{ObjectId, TenantId, Timestamp};
 use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::object::ConnectorState;
 use quorate_model::state::ClusterState;
@@ -123,7 +123,20 @@ impl LocalBroker for ConnectorHost {
         principal: &'a str,
         messages: &'a [Publication<'a>],
     ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>> {
-        self.services.publish(principal, messages)
+        Box::pin(async move {
+            let result = self.services.publish(principal, messages).await;
+            result.map_err(|(index, reason)| {
+                let tenant = TenantId::of(principal);
+                let mut is_active = tenant.is_default();
+                self.view(&mut |view| is_active = view.policy().tenants().is_active(tenant));
+                // Until its worker is paused, a suspension must not make dead letters.
+                if is_active {
+                    (index, reason)
+                } else {
+                    (index, ReasonCode::ServerUnavailable)
+                }
+            })
+        })
     }
 }
 

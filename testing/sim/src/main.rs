@@ -71,6 +71,10 @@ struct Arguments {
     #[arg(long, requires = "full_cluster")]
     #[arg(conflicts_with_all = ["backlog", "stream", "queue", "connectors", "flood", "zones", "bit_rot", "resize"])]
     partitions: bool,
+    /// With --full-cluster: run in a tenant, beside clients with the same names in another.
+    #[arg(long, requires = "full_cluster")]
+    #[arg(conflicts_with_all = ["backlog", "stream", "queue", "connectors", "flood", "zones", "bit_rot", "resize", "partitions"])]
+    tenants: bool,
     /// Measure replication lag for these numbers of replicants while 10,000 routes are added per
     /// second, with one simulated CPU per node. Checks no invariants.
     #[arg(long, value_name = "REPLICANTS", value_delimiter = ',', conflicts_with_all = ["membership", "full_cluster", "plan"])]
@@ -158,6 +162,8 @@ fn main() -> Result<ExitCode> {
         report::run_seeds(&options, FullClusterPlan::bit_rot)
     } else if arguments.partitions {
         report::run_seeds(&options, FullClusterPlan::partitions)
+    } else if arguments.tenants {
+        report::run_seeds(&options, FullClusterPlan::tenants)
     } else if arguments.resize {
         report::run_seeds(&options, FullClusterPlan::resize)
     } else if arguments.zones {

@@ -50,6 +50,7 @@ pub fn quorate(arguments: &[&str]) -> Command {
         "QUORATE_ADMIN",
         "QUORATE_ADMIN_CA",
         "QUORATE_API_KEY",
+        "QUORATE_TENANT",
         "QUORATE_TOKEN",
         "QUORATE_NODE__DATA_DIR",
         "QUORATE_WRITE_GOLDEN",

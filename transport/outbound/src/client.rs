@@ -19,6 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::connector::Connector;
 use crate::error::{HttpError, flatten, is_tls_alert};
 use crate::proxy::Proxies;
+use crate::reach::Reach;
 use crate::tls::TlsOptions;
 
 /// A connection that was idle for longer is not reused, because a firewall may have forgotten it.
@@ -59,8 +60,13 @@ pub struct Body {
 
 impl HttpClient {
     /// Uses only the scheme, host and port of `url`, and reads `tls` only for `https`.
-    pub fn new(url: &Uri, tls: &TlsOptions<'_>, proxies: &Proxies) -> Result<Self, HttpError> {
-        Connector::new(url, tls, proxies).map(Self::with_connector)
+    pub fn new(
+        url: &Uri,
+        tls: &TlsOptions<'_>,
+        proxies: &Proxies,
+        reach: Reach,
+    ) -> Result<Self, HttpError> {
+        Connector::new(url, tls, proxies, reach).map(Self::with_connector)
     }
 
     pub fn unix(socket: &Path) -> Self {

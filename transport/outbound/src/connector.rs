@@ -1,7 +1,7 @@
 //! The route to one server: opens streams to it, and addresses requests for it.
 
 use std::future::poll_fn;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use tower_service::Service;
 
 use crate::error::{HttpError, flatten};
 use crate::proxy::{InvalidProxy, Proxies, bare_host};
-use crate::resolver::RESOLVER;
+use crate::reach::Reach;
 use crate::tls::TlsOptions;
 
 /// For connecting through a proxy, including TLS. Shorter than a sink's connection test and its
@@ -47,7 +47,7 @@ pub(crate) struct Connector {
 
 enum Route {
     Unix(PathBuf),
-    Direct,
+    Direct(Reach),
     /// For plain HTTP, which the proxy forwards. Most proxies open tunnels only to port 443.
     Forwarded(Box<Intercept>),
     /// A CONNECT tunnel, for TLS.
@@ -61,6 +61,7 @@ impl Connector {
         url: &Uri,
         tls: &TlsOptions<'_>,
         proxies: &Proxies,
+        reach: Reach,
     ) -> Result<Self, HttpError> {
         let authority = url.authority().ok_or(HttpError::InvalidUrl)?.as_str();
         if authority.contains('@') {
@@ -75,8 +76,12 @@ impl Connector {
             }
             _ => return Err(HttpError::InvalidUrl),
         };
-        let route = match proxies.select(url) {
-            Ok(None) => Route::Direct,
+        let proxy = match reach {
+            Reach::Any => proxies.select(url),
+            Reach::Only(_) => Ok(None),
+        };
+        let route = match proxy {
+            Ok(None) => Route::Direct(reach),
             Ok(Some(proxy)) if tls.is_none() => Route::Forwarded(Box::new(proxy)),
             Ok(Some(proxy)) => Route::Tunnel(Box::new(proxy)),
             Err(error) => Route::Unusable(error),
@@ -136,8 +141,8 @@ impl Connector {
     async fn open_route(&self) -> io::Result<Box<dyn Stream>> {
         let stream = match &self.route {
             Route::Unix(socket) => return Ok(Box::new(UnixStream::connect(socket).await?)),
-            Route::Direct => open_tcp(&self.url).await?,
-            Route::Forwarded(proxy) => open_tcp(proxy.uri()).await?,
+            Route::Direct(reach) => open_tcp(&self.url, reach).await?,
+            Route::Forwarded(proxy) => open_tcp(proxy.uri(), &Reach::Any).await?,
             Route::Tunnel(proxy) => open_tunnel(proxy, &self.url).await?,
             Route::Unusable(error) => return Err(io::Error::other(*error)),
         };
@@ -183,7 +188,7 @@ impl fmt::Display for Connector {
         let server = origin(&self.url);
         match &self.route {
             Route::Unix(socket) => write!(formatter, "{}", socket.display()),
-            Route::Direct | Route::Unusable(_) => formatter.write_str(&server),
+            Route::Direct(_) | Route::Unusable(_) => formatter.write_str(&server),
             Route::Forwarded(proxy) | Route::Tunnel(proxy) => {
                 let proxy = origin(proxy.uri());
                 write!(formatter, "{server} through the proxy {proxy}")
@@ -199,9 +204,9 @@ fn origin(url: &Uri) -> String {
     format!("{scheme}://{authority}")
 }
 
-/// Has hyper use [`RESOLVER`].
-#[derive(Clone, Copy)]
-struct ResolverService;
+/// Has hyper use [`Reach::resolve`].
+#[derive(Clone)]
+struct ResolverService(Reach);
 
 impl Service<Name> for ResolverService {
     type Response = std::vec::IntoIter<SocketAddr>;
@@ -213,21 +218,26 @@ impl Service<Name> for ResolverService {
     }
 
     fn call(&mut self, host: Name) -> Self::Future {
+        let reach = self.0.clone();
         // hyper replaces the port.
-        let name = format!("{host}:0");
-        Box::pin(async move { Ok(RESOLVER.resolve(&name).await?.into_iter()) })
+        Box::pin(async move { Ok(reach.resolve(host.as_str(), 0).await?.into_iter()) })
     }
 }
 
-fn tcp_connector() -> HttpConnector<ResolverService> {
-    let mut tcp = HttpConnector::new_with_resolver(ResolverService);
+fn tcp_connector(reach: Reach) -> HttpConnector<ResolverService> {
+    let mut tcp = HttpConnector::new_with_resolver(ResolverService(reach));
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp
 }
 
-async fn open_tcp(url: &Uri) -> io::Result<TcpStream> {
-    let mut tcp = tcp_connector();
+async fn open_tcp(url: &Uri, reach: &Reach) -> io::Result<TcpStream> {
+    // hyper asks its resolver only for a host that is not an address already.
+    let host = bare_host(url);
+    if host.parse::<IpAddr>().is_ok() {
+        reach.resolve(host, 0).await?;
+    }
+    let mut tcp = tcp_connector(reach.clone());
     let ready = poll_fn(|context| tcp.poll_ready(context)).await;
     ready.map_err(|error| flatten(&error))?;
     let stream = tcp.call(url.clone()).await;
@@ -235,7 +245,7 @@ async fn open_tcp(url: &Uri) -> io::Result<TcpStream> {
 }
 
 async fn open_tunnel(proxy: &Intercept, url: &Uri) -> io::Result<TcpStream> {
-    let mut tunnel = Tunnel::new(proxy.uri().clone(), tcp_connector());
+    let mut tunnel = Tunnel::new(proxy.uri().clone(), tcp_connector(Reach::Any));
     if let Some(credentials) = proxy.basic_auth() {
         tunnel = tunnel.with_auth(credentials.clone());
     }

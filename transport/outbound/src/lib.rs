@@ -5,6 +5,7 @@
 //! | `tls` | [`TlsOptions`], and the [`provider`] behind every TLS and QUIC connection. |
 //! | `proxy` | [`Proxies`]: which forward proxy, if any, leads to a server. |
 //! | `resolver` | [`Resolver`]: name lookups, apart from other blocking work. |
+//! | `reach` | [`Reach`]: the addresses that a client may connect to. |
 //! | `connector` | Opens a stream to a server: directly, through a proxy or over a Unix socket. |
 //! | `client`, `error` | [`HttpClient`] and its failures. |
 //!
@@ -15,6 +16,7 @@ mod client;
 mod connector;
 mod error;
 mod proxy;
+mod reach;
 mod resolver;
 #[cfg(test)]
 mod tests;
@@ -23,5 +25,6 @@ mod tls;
 pub use self::client::{Body, HttpClient, HttpFuture};
 pub use self::error::HttpError;
 pub use self::proxy::{InvalidProxy, Proxies};
+pub use self::reach::{AllowList, Reach};
 pub use self::resolver::{RESOLVER, Resolver};
 pub use self::tls::{Identity, Pem, TlsError, TlsOptions, TlsPart, Trust, provider};

@@ -19,7 +19,14 @@ const MAX_NAMES: usize = 4096;
 const FRESH_ANSWER_WAIT: Duration = Duration::from_millis(200);
 
 /// The operating system's resolver.
-pub static RESOLVER: Resolver = Resolver::new(|name| Ok(name.to_socket_addrs()?.collect()));
+pub static RESOLVER: Resolver = Resolver::new(ask_system);
+/// The same, for clients with a limited reach. Their names are not the operator's choice, and must
+/// not crowd out the cluster's own.
+pub(crate) static LIMITED_RESOLVER: Resolver = Resolver::new(ask_system);
+
+fn ask_system(name: &str) -> io::Result<Vec<SocketAddr>> {
+    Ok(name.to_socket_addrs()?.collect())
+}
 
 type BlockingLookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
 /// Holds `None` until the lookup has ended.

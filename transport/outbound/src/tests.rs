@@ -1,6 +1,7 @@
 //! Tests of the client against a scripted peer, which plays the proxy, the server or both.
 
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ use crate::client::HttpClient;
 use crate::connector::Stream;
 use crate::error::HttpError;
 use crate::proxy::Proxies;
+use crate::reach::{AllowList, Reach};
 use crate::tls::{Identity, Pem, TlsOptions, TlsPart, Trust, provider};
 
 const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
@@ -44,7 +46,7 @@ impl Peer {
         let proxy = self.url().replace("//", "//u:hunter%402@");
         let proxies =
             Proxies::from_variables(&|name| name.starts_with("HTTP").then(|| proxy.clone()));
-        HttpClient::new(&url.parse().unwrap(), tls, &proxies).unwrap()
+        HttpClient::new(&url.parse().unwrap(), tls, &proxies, Reach::Any).unwrap()
     }
 }
 
@@ -96,7 +98,7 @@ fn options<'a>(ca: &'a str, cert: &'a str, key: &'a str) -> TlsOptions<'a> {
 
 fn direct_client(url: &str) -> HttpClient {
     let tls = TlsOptions::default();
-    HttpClient::new(&url.parse().unwrap(), &tls, &Proxies::none()).unwrap()
+    HttpClient::new(&url.parse().unwrap(), &tls, &Proxies::none(), Reach::Any).unwrap()
 }
 
 /// Accepts a body of up to two bytes.
@@ -172,10 +174,27 @@ async fn plain_http_is_forwarded_and_an_error_page_is_not_a_response() {
 async fn unusable_proxy_is_not_bypassed() {
     let proxies = Proxies::from_variables(&|_| Some("socks5://proxy:1".to_owned()));
     let url = "http://server.test".parse().unwrap();
-    let client = HttpClient::new(&url, &TlsOptions::default(), &proxies).unwrap();
+    let client = HttpClient::new(&url, &TlsOptions::default(), &proxies, Reach::Any).unwrap();
     assert!(proxies.check(&url).is_err());
     let error = client.connect().await.unwrap_err().to_string();
     assert!(error.contains("HTTP_PROXY must look like"), "{error}");
+}
+
+#[tokio::test]
+async fn proxy_does_not_widen_a_limited_reach() {
+    struct Nothing;
+    impl AllowList for Nothing {
+        fn check(&self, address: IpAddr) -> Result<(), String> {
+            Err(format!("{address} is refused"))
+        }
+    }
+    let peer = Peer::bind().await;
+    let proxies = Proxies::from_variables(&|name| name.starts_with("HTTP").then(|| peer.url()));
+    let url = "http://192.0.2.1".parse().unwrap();
+    let reach = Reach::Only(Arc::new(Nothing));
+    let client = HttpClient::new(&url, &TlsOptions::default(), &proxies, reach).unwrap();
+    let error = client.connect().await.unwrap_err().to_string();
+    assert!(error.ends_with("192.0.2.1 is refused"), "{error}");
 }
 
 #[tokio::test]

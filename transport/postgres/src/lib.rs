@@ -8,12 +8,13 @@
 //! The pool never waits for a free connection. Its caller keeps to [`Pool::limit`], and puts a
 //! deadline on each request.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join3;
+use futures::future::{join_all, join3};
 use parking_lot::Mutex;
-use quorate_outbound::{TlsError, TlsOptions, Trust};
+use quorate_outbound::{Reach, TlsError, TlsOptions, Trust};
 use tokio::time::Instant;
 use tokio_postgres::config::{self, TargetSessionAttrs};
 use tokio_postgres::error::DbError;
@@ -61,7 +62,9 @@ pub enum Access {
 
 /// Each connection holds a `Permit`, with which the caller can account for its socket.
 pub struct Pool<Permit = ()> {
+    /// Has no hosts. A [`Route`] adds those.
     config: Config,
+    servers: Vec<(String, u16)>,
     tls: MakeRustlsConnect,
     max_size: usize,
     /// Starts a transaction. Each connection, also while it is being opened, holds one reference.
@@ -71,6 +74,9 @@ pub struct Pool<Permit = ()> {
     /// When a connection was last refused, and how many others there were.
     refusal: Mutex<Option<(Instant, usize)>>,
 }
+
+/// The servers that one attempt to connect tries.
+pub struct Route(Box<Config>);
 
 /// Dropping it closes it, so an abandoned request leaves no transaction open.
 pub struct Connection<Permit = ()> {
@@ -98,11 +104,13 @@ impl<Permit> Pool<Permit> {
         if let Some(password) = options.password {
             config.password(password);
         }
+        let mut servers = Vec::new();
         for (host, port) in &options.servers {
-            config.host(host.trim_matches(['[', ']'])).port(*port);
+            servers.push((host.trim_matches(['[', ']']).to_owned(), *port));
         }
         Ok(Self {
             config,
+            servers,
             tls: MakeRustlsConnect::new(tls.client_config()?),
             max_size: options.max_size,
             begin: options.begin_statement().into(),
@@ -137,9 +145,45 @@ impl<Permit> Pool<Permit> {
         idle.pop().map(|(_, connection)| connection)
     }
 
-    pub async fn open(&self, permit: Permit) -> Result<Connection<Permit>, Error> {
+    /// For servers that the cluster's operator has chosen.
+    pub fn unlimited_route(&self) -> Route {
+        let mut config = Box::new(self.config.clone());
+        for (host, port) in &self.servers {
+            config.host(host).port(*port);
+        }
+        Route(config)
+    }
+
+    /// Leaves out the servers that have no address within `reach`, and fails if none is left.
+    pub async fn route_within(&self, reach: &Reach) -> io::Result<Route> {
+        if matches!(reach, Reach::Any) {
+            return Ok(self.unlimited_route());
+        }
+        let servers = self.servers.iter();
+        let lookups = servers.map(|(host, port)| reach.resolve(host, *port));
+        let results = join_all(lookups).await;
+        let mut config = Box::new(self.config.clone());
+        let mut failure = None;
+        for ((host, port), result) in self.servers.iter().zip(results) {
+            match result {
+                Ok(addresses) => {
+                    for address in addresses {
+                        // The host then serves only to verify the certificate.
+                        config.host(host).hostaddr(address.ip()).port(*port);
+                    }
+                }
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+        match failure {
+            Some(error) if config.get_hosts().is_empty() => Err(error),
+            _ => Ok(Route(config)),
+        }
+    }
+
+    pub async fn open(&self, route: Route, permit: Permit) -> Result<Connection<Permit>, Error> {
         let begin = Arc::clone(&self.begin);
-        let connecting = Box::pin(self.config.connect(self.tls.clone()));
+        let connecting = Box::pin(route.0.connect(self.tls.clone()));
         let (client, driver) = connecting.await?;
         Ok(Connection {
             client,

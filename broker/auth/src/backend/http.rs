@@ -23,6 +23,7 @@ use crate::error::SetupError;
 use crate::login::{Login, timestamp, wall_clock};
 use crate::server::{ConfigKeys, Server};
 use crate::template::{Field, Template};
+use crate::tenancy::Tenancy;
 
 const CONFIG_KEYS: ConfigKeys = ConfigKeys {
     url: "auth.http.url",
@@ -30,6 +31,7 @@ const CONFIG_KEYS: ConfigKeys = ConfigKeys {
     cert: "auth.http.cert",
     key: "auth.http.key",
 };
+const TENANT_FIELD: &str = "tenant";
 const JSON: &str = "application/json";
 const FORM: &str = "application/x-www-form-urlencoded";
 /// The characters to percent-encode in a URL or form: all but the unreserved ones of RFC 3986.
@@ -121,7 +123,7 @@ impl HttpBackend {
             return Ok(Answer::Pass);
         };
         let response = self.server.send(request).await?;
-        interpret(&response, name, wall_clock())
+        interpret(&response, &name, &login.tenancy, wall_clock())
     }
 
     fn principal_name(&self, login: &Login) -> Option<UserName> {
@@ -194,13 +196,18 @@ fn is_form_type(content_type: &[u8]) -> bool {
     content_type.starts_with(FORM.as_bytes())
 }
 
-fn interpret(response: &Response<Bytes>, name: UserName, now: Timestamp) -> Result<Answer, String> {
-    let grant = match response.status() {
-        StatusCode::NO_CONTENT => Grant::default(),
+fn interpret(
+    response: &Response<Bytes>,
+    name: &UserName,
+    tenancy: &Tenancy,
+    now: Timestamp,
+) -> Result<Answer, String> {
+    let fields = match response.status() {
+        StatusCode::NO_CONTENT => Map::new(),
         StatusCode::OK => {
             let fields = response_fields(response)?;
             match fields.get("result").map(Value::as_str) {
-                Some(Some("allow")) => parse_grant(&fields)?,
+                Some(Some("allow")) => fields,
                 Some(Some("deny")) => return Ok(Answer::Deny),
                 Some(Some("ignore")) | None => return Ok(Answer::Pass),
                 Some(_) => return Err("`result` is not allow, deny or ignore".to_owned()),
@@ -209,9 +216,14 @@ fn interpret(response: &Response<Bytes>, name: UserName, now: Timestamp) -> Resu
         status if status.is_client_error() => return Ok(Answer::Pass),
         status => return Err(format!("unexpected status {status}")),
     };
+    let grant = parse_grant(&fields)?;
     if grant.expires.is_some_and(|expires| expires <= now) {
         return Ok(Answer::Deny);
     }
+    let name = match tenancy.resolve(fields.get(TENANT_FIELD)) {
+        Ok(tenant) => name.moved_to(tenant),
+        Err(refusal) => return Ok(Answer::Refuse(refusal)),
+    };
     let method = Method::Http(Box::new(grant));
     Ok(Answer::Allow(Principal { name, method }))
 }
@@ -223,8 +235,12 @@ fn response_fields(response: &Response<Bytes>) -> Result<Map<String, Value>, &'s
         return object.map_err(|_| "the response is not a JSON object");
     }
     let pairs = form_urlencoded::parse(response.body()).map(|(name, text)| {
-        // A form has only text, so numbers, booleans and the `acl` are written as JSON.
-        let value = serde_json::from_str(&text).unwrap_or_else(|_| Value::from(text.trim()));
+        // A form has only text, so numbers, booleans and the `acl` are written as JSON. A
+        // tenant's name may only look like one of those.
+        let value = match serde_json::from_str(&text) {
+            Ok(value) if name != TENANT_FIELD => value,
+            _ => Value::from(text.trim()),
+        };
         (name.into_owned(), value)
     });
     Ok(pairs.collect())
@@ -254,6 +270,8 @@ mod tests {
     use quorate_test_support::ca::TestCa;
 
     use super::*;
+    use crate::error::Refusal;
+    use crate::fixture::{ACME, policy_with_tenants};
     use crate::login::Certificate;
 
     fn backend(configure: impl FnOnce(&mut HttpAuthConfig)) -> HttpBackend {
@@ -274,7 +292,8 @@ mod tests {
         let response = response.header(CONTENT_TYPE, content_type);
         let response = response.body(Bytes::from(body)).unwrap();
         let name = UserName::new("alice").unwrap();
-        interpret(&response, name, timestamp(1_000.0))
+        let tenancy = Tenancy::new(None, &policy_with_tenants(&[]));
+        interpret(&response, &name, &tenancy, timestamp(1_000.0))
     }
 
     fn allowed(grant: Grant) -> Result<Answer, String> {
@@ -366,6 +385,23 @@ mod tests {
             ..Certificate::default()
         });
         assert_eq!(name(&default, &nameless).unwrap(), "sensor");
+    }
+
+    #[test]
+    fn backend_is_told_the_tenant_and_can_choose_one() {
+        let mut login = Login::sample(Some("alice"), None);
+        let backend = with_header("x-tenant", "${tenant}");
+        let told = |login: &Login| backend.request(login).unwrap().headers()["x-tenant"].clone();
+        assert_eq!(told(&login), "default");
+        login.tenancy = Tenancy::new(Some(ACME), &policy_with_tenants(&[]));
+        assert_eq!(told(&login), "acme");
+
+        let Ok(Answer::Allow(principal)) = answer(200, FORM, "result=allow&tenant=acme") else {
+            panic!("the client is not allowed");
+        };
+        assert_eq!(principal.name, UserName::in_tenant(ACME, "alice").unwrap());
+        let empty = answer(200, JSON, r#"{"result":"allow","tenant":""}"#);
+        assert_eq!(empty, Ok(Answer::Refuse(Refusal::UnknownTenant)));
     }
 
     #[test]

@@ -27,6 +27,8 @@ pub(crate) enum Answer {
     /// The verdict applies if the login's password matches the hash.
     Verify(PasswordHash, Verdict),
     Deny,
+    /// The backend allows the client, but in a tenant that it cannot enter.
+    Refuse(Refusal),
     Pass,
 }
 

@@ -14,12 +14,12 @@ pub(crate) use keys::{Key, parse_key_set};
 use parking_lot::Mutex;
 use quorate_conf::{JwtConfig, TokenField, resolve_secret};
 use quorate_model::access::{Grant, Method, Principal, UserName};
-use quorate_model::ids::Timestamp;
+use quorate_model::ids::{TenantId, Timestamp};
 use quorate_outbound::TlsOptions;
 use serde_json::{Map, Value};
 
 use crate::acl;
-use crate::error::SetupError;
+use crate::error::{Refusal, SetupError};
 use crate::login::{Login, timestamp};
 use crate::server::{ConfigKeys, Server};
 use crate::template::Template;
@@ -232,6 +232,7 @@ impl Jwt {
             }
         }
         let name = self.principal_name(claims, login);
+        let name = name.ok_or("the claim in auth.jwt.username_claim holds no valid user name")?;
         let grant = Grant {
             is_superuser: false,
             rules: acl::parse(claims.get("acl"))?,
@@ -239,8 +240,24 @@ impl Jwt {
             issued: time_claim(claims, "iat")?,
         };
         Ok(Principal {
-            name: name.ok_or("the claim in auth.jwt.username_claim holds no valid user name")?,
+            name: name.moved_to(self.tenant(claims, login)?),
             method: Method::Jwt(Box::new(grant)),
+        })
+    }
+
+    /// The claim is required even on a tenant's listener, or a token without it would be valid on
+    /// the listeners of all tenants.
+    fn tenant(&self, claims: &Object, login: &Login) -> Result<TenantId, &'static str> {
+        let Some(name) = &self.config.tenant_claim else {
+            return Ok(login.tenancy.tenant());
+        };
+        let claim = claims.get(name);
+        let claim = claim.ok_or("the claim in auth.jwt.tenant_claim is missing")?;
+        let tenant = login.tenancy.resolve(Some(claim));
+        tenant.map_err(|refusal| match refusal {
+            Refusal::TenantSuspended => "its tenant is suspended",
+            Refusal::TenantMismatch => "its tenant is not that of the listener or the certificate",
+            _ => "the claim in auth.jwt.tenant_claim names no tenant",
         })
     }
 

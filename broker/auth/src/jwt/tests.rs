@@ -7,6 +7,8 @@ use ring::signature::{self, EcdsaKeyPair, Ed25519KeyPair};
 use serde_json::json;
 
 use super::*;
+use crate::fixture::{ACME, BETA, policy_with_tenants};
+use crate::tenancy::Tenancy;
 
 const SECRET: &str = "a secret of more than thirty-two bytes";
 const NOW: Timestamp = Timestamp::new(1_000_000);
@@ -259,4 +261,27 @@ fn only_the_configured_field_is_searched_for_a_token() {
     for text in ["", "..", "a.b.c", "first.last@example.com"] {
         assert!(!jwt.has_token(&Login::sample(Some(text), None)), "{text}");
     }
+}
+
+#[test]
+fn tenant_claim_is_required_once_it_is_configured() {
+    let policy = policy_with_tenants(&[]);
+    let tenant_of = |claim: Option<&str>, bound: Option<TenantId>, claims: &Value| {
+        let jwt = verifier(|config| {
+            config.secret = Some(Secret::new(SECRET));
+            config.tenant_claim = claim.map(str::to_owned);
+        });
+        let token = hs256(SECRET, &json!({"alg": "HS256"}), claims);
+        let mut login = Login::sample(None, Some(&token));
+        login.tenancy = Tenancy::new(bound, &policy);
+        let principal = jwt.verify(&login, NOW).ok();
+        principal.map(|principal| principal.name.tenant())
+    };
+    let of_acme = json!({"sub": "alice", "org": "acme"});
+    assert_eq!(tenant_of(Some("org"), None, &of_acme), Some(ACME));
+    assert_eq!(tenant_of(Some("org"), Some(BETA), &of_acme), None);
+    assert_eq!(tenant_of(Some("absent"), None, &of_acme), None);
+    assert_eq!(tenant_of(Some("absent"), Some(ACME), &of_acme), None);
+    assert_eq!(tenant_of(None, None, &of_acme), Some(TenantId::DEFAULT));
+    assert_eq!(tenant_of(None, Some(BETA), &of_acme), Some(BETA));
 }

@@ -1,7 +1,10 @@
 //! Checks the claims of an ID token (OpenID Connect Core 1.0, section 3.1.3.7), and maps them to a
-//! person and a role.
+//! person, a role and a tenant.
 
-use quorate_conf::{OidcConfig, OidcGrant};
+use std::cmp::Reverse;
+
+use quorate_conf::{OidcConfig, OidcScope};
+use quorate_model::access::TenantName;
 use quorate_model::admin::{Person, Role};
 use quorate_model::ids::Timestamp;
 use serde_json::Value;
@@ -13,7 +16,14 @@ use crate::jwt::{Object, check_period, has_value};
 #[derive(Debug)]
 pub struct Verified {
     pub person: Person,
-    pub grant: OidcGrant,
+    pub grant: Entitlement,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Entitlement {
+    pub role: Role,
+    /// The tenant to which the person is confined. It need not exist.
+    pub tenant: Option<TenantName>,
 }
 
 /// What makes a token the response to one particular login.
@@ -64,9 +74,18 @@ pub(super) fn authorize(claims: &Object, config: &OidcConfig) -> Result<Verified
     let values = find(claims, &config.role_claim).filter(|_| !is_unverified);
     let roles = config.roles.iter();
     let grants = roles.filter(|(value, _)| has_value(values, value.as_bytes()));
-    let grant = grants
-        .map(|(_, grant)| *grant)
-        .max_by_key(|grant| grant.role == Role::Admin);
+    let grants = grants.filter_map(|(_, grant)| {
+        let tenant = match &grant.scope {
+            OidcScope::Cluster => None,
+            OidcScope::Tenant(name) => Some(name.clone()),
+            OidcScope::ClaimedTenant => Some(claimed_tenant(claims, config)?),
+        };
+        let role = grant.role;
+        Some(Entitlement { role, tenant })
+    });
+    // Of equal roles, that for the whole cluster applies, or else that of the first tenant.
+    let grant =
+        grants.max_by_key(|grant| (grant.role == Role::Admin, Reverse(grant.tenant.clone())));
     match grant {
         Some(grant) => Ok(Verified { person, grant }),
         None => Err(OidcError::NoRole {
@@ -81,6 +100,16 @@ pub(super) fn authorize(claims: &Object, config: &OidcConfig) -> Result<Verified
     }
 }
 
+/// The claim must name exactly one tenant. The default one would not confine the person.
+fn claimed_tenant(claims: &Object, config: &OidcConfig) -> Option<TenantName> {
+    let name = match find(claims, &config.tenant_claim)? {
+        Value::Array(names) if names.len() == 1 => names.first()?.as_str()?,
+        value => value.as_str()?,
+    };
+    let name = TenantName::new(name).ok()?;
+    (name.as_str() != TenantName::DEFAULT).then_some(name)
+}
+
 /// A claim of exactly this name takes precedence over a nested one, because names can be URLs.
 fn find<'a>(claims: &'a Object, path: &str) -> Option<&'a Value> {
     if let Some(value) = claims.get(path) {
@@ -92,9 +121,14 @@ fn find<'a>(claims: &'a Object, path: &str) -> Option<&'a Value> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_conf::OidcGrant;
     use serde_json::json;
 
     use super::*;
+
+    fn grant(value: &str, role: Role, scope: OidcScope) -> (String, OidcGrant) {
+        (value.to_owned(), OidcGrant { role, scope })
+    }
 
     fn role(role_claim: &str, mut claims: Value) -> Option<Role> {
         let roles = [
@@ -105,7 +139,7 @@ mod tests {
         let config = OidcConfig {
             role_claim: role_claim.to_owned(),
             roles: roles
-                .map(|(value, role)| (value.to_owned(), OidcGrant { role }))
+                .map(|(value, role)| grant(value, role, OidcScope::Cluster))
                 .into(),
             ..OidcConfig::default()
         };
@@ -129,6 +163,32 @@ mod tests {
                 expected,
                 "{groups}"
             );
+        }
+    }
+
+    #[test]
+    fn claims_confine_a_person_to_one_tenant_or_give_no_role() {
+        let acme = TenantName::new("acme").unwrap();
+        let config = OidcConfig {
+            roles: [
+                grant("ops", Role::Admin, OidcScope::Cluster),
+                grant("acme-ops", Role::Admin, OidcScope::Tenant(acme.clone())),
+                grant("customers", Role::Admin, OidcScope::ClaimedTenant),
+            ]
+            .into(),
+            ..OidcConfig::default()
+        };
+        let tenant = |groups: &[&str], claimed: Value| {
+            let claims = json!({"sub": "1", "groups": groups, "tenant": claimed});
+            let verified = authorize(claims.as_object().unwrap(), &config);
+            verified.ok().map(|verified| verified.grant.tenant)
+        };
+        let confined = Some(Some(acme));
+        assert_eq!(tenant(&["acme-ops"], json!("other")), confined);
+        assert_eq!(tenant(&["customers"], json!("acme")), confined);
+        assert_eq!(tenant(&["acme-ops", "ops"], Value::Null), Some(None));
+        for claimed in [Value::Null, json!(""), json!("default"), json!(["a", "b"])] {
+            assert_eq!(tenant(&["customers"], claimed), None);
         }
     }
 

@@ -16,7 +16,7 @@ mod metadata;
 mod provider;
 mod ticket;
 
-pub use claims::Verified;
+pub use claims::{Entitlement, Verified};
 pub use error::OidcError;
 pub use provider::Provider;
 pub use ticket::Ticket;

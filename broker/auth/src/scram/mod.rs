@@ -26,6 +26,7 @@ use quorate_model::ids::ClusterId;
 
 use crate::error::Refusal;
 use crate::password::{self, ScramKeys};
+use crate::tenancy::Tenancy;
 
 /// The name that clients send in the Authentication Method property.
 pub const METHOD: &str = "SCRAM-SHA-256";
@@ -59,12 +60,20 @@ pub struct Exchange {
 }
 
 /// Handles client-first. `nonce` must be fresh, unpredictable, printable and free of commas.
-pub fn begin(data: &[u8], nonce: &str, cluster: ClusterId, policy: &Policy) -> Step {
+pub fn begin(
+    data: &[u8],
+    nonce: &str,
+    cluster: ClusterId,
+    tenancy: &Tenancy,
+    policy: &Policy,
+) -> Step {
     let client_first = match ClientFirst::parse(data) {
         Ok(client_first) => client_first,
         Err(refusal) => return Step::Refused(refusal),
     };
-    let name = client_first.user;
+    let Some(name) = tenancy.stored_user(client_first.user.as_str(), policy) else {
+        return Step::Refused(Refusal::Unsupported("invalid user name"));
+    };
     // Always derived, so that known and unknown users take equally long.
     let decoy = ScramKeys::decoy(cluster, &name);
     let mut candidates = Vec::new();

@@ -10,7 +10,7 @@ use quorate_model::ids::Timestamp;
 use quorate_test_support::scram::ScramClient;
 
 use super::*;
-use crate::fixture::{CLUSTER, policy_with};
+use crate::fixture::{ACME, BETA, CLUSTER, policy_with, policy_with_tenants};
 
 const SALT: &str = "W22ZaJ0SNY7soEsUEjb6gQ==";
 const CLIENT_NONCE: &str = "rOprNGfwEbeRWgbNEkqO";
@@ -31,7 +31,7 @@ static POLICY: LazyLock<Policy> = LazyLock::new(|| {
 });
 
 fn start(client_first: &[u8], nonce: &str) -> Step {
-    begin(client_first, nonce, CLUSTER, &POLICY)
+    begin(client_first, nonce, CLUSTER, &Tenancy::default(), &POLICY)
 }
 
 /// Returns the server's challenge, and the exchange that waits for the client's answer.
@@ -99,6 +99,7 @@ fn one_challenge_serves_the_old_and_the_new_password() {
             &client.client_first(),
             SERVER_NONCE,
             CLUSTER,
+            &Tenancy::default(),
             &policy,
         ));
         let Step::Granted { data, user } = next.advance(&client.client_final(&data)) else {
@@ -297,4 +298,24 @@ proptest! {
         let (_, next) = expect_challenge(start(&client_first, SERVER_NONCE));
         prop_assert!(matches!(next.advance(&client_final), Step::Refused(_)));
     }
+}
+
+#[test]
+fn user_of_a_tenant_needs_its_prefix_or_its_listener() {
+    let policy = policy_with_tenants(&[(ACME, "user", password::hash(b"pencil").unwrap())]);
+    let tenant_of = |bound, login: &str| {
+        let mut client = ScramClient::new(login, "pencil", CLIENT_NONCE);
+        let tenancy = Tenancy::new(bound, &policy);
+        let client_first = client.client_first();
+        let step = begin(&client_first, SERVER_NONCE, CLUSTER, &tenancy, &policy);
+        let (data, next) = expect_challenge(step);
+        match next.advance(&client.client_final(&data)) {
+            Step::Granted { user, .. } => Some(user.name.tenant()),
+            _ => None,
+        }
+    };
+    assert_eq!(tenant_of(None, "acme:user"), Some(ACME));
+    assert_eq!(tenant_of(Some(ACME), "user"), Some(ACME));
+    assert_eq!(tenant_of(None, "user"), None);
+    assert_eq!(tenant_of(Some(BETA), "acme:user"), None);
 }

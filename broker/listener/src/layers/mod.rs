@@ -29,6 +29,7 @@ use quorate_conf::WebSocketConfig;
 use quorate_mqtt::time::MonotonicTime;
 pub(crate) use rate_limiter::RateLimiter;
 use rustls::ServerConfig;
+use rustls_pki_types::CertificateDer;
 use tls::TlsLayer;
 use websocket::WebSocketLayer;
 
@@ -178,6 +179,10 @@ impl Layers {
     /// The names in the client's certificate, if this node or the proxy has verified one.
     pub fn client_names(&self) -> Option<&ClientNames> {
         self.client_names.as_deref()
+    }
+
+    pub(crate) fn peer_certificates(&self) -> Option<&[CertificateDer<'static>]> {
+        self.tls.as_ref()?.peer_certificates()
     }
 
     /// Approximate number of input bytes buffered by the layers.

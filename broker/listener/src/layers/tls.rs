@@ -9,6 +9,7 @@ use std::io::{self, BufRead, IoSlice, Write};
 use std::sync::Arc;
 
 use rustls::{ServerConfig, ServerConnection};
+use rustls_pki_types::CertificateDer;
 
 use super::close_reason::LayerCloseReason;
 use crate::output::MAX_SLICES;
@@ -173,8 +174,11 @@ impl TlsLayer {
         }
         self.is_established = true;
         self.buffered_bytes = 0;
-        let chain = self.session.peer_certificates();
-        Some(chain.and_then(ClientNames::from_chain))
+        Some(self.peer_certificates().and_then(ClientNames::from_chain))
+    }
+
+    pub(super) fn peer_certificates(&self) -> Option<&[CertificateDer<'static>]> {
+        self.session.peer_certificates()
     }
 
     #[inline]

@@ -229,7 +229,7 @@ pub(super) async fn serve(
     };
     let names = client_names(&connection);
     if let Some(names) = &names {
-        tracing::debug!(%peer, ?names, "client certificate verified");
+        tracing::debug!(%peer, subject = ?names.subject, "client certificate verified");
     }
     let Some(_descriptors) = DescriptorPermit::acquire(&*state.host).await else {
         return state.host.on_refused(peer, &QuicRefusal::DescriptorLimit);
@@ -296,5 +296,7 @@ fn socket_pair() -> io::Result<(tokio::net::UnixStream, UnixStream)> {
 fn client_names(connection: &Connection) -> Option<ClientNames> {
     let identity = connection.peer_identity()?;
     let chain = identity.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    ClientNames::from_chain(&chain)
+    let mut names = ClientNames::from_chain(&chain)?;
+    names.quic_certificates = *chain;
+    Some(names)
 }

@@ -25,6 +25,8 @@ pub struct ClientNames {
     pub subject: Option<String>,
     /// For checks against later revocation lists. Empty if a proxy verified the certificate.
     pub(crate) chain: Box<[CertificateId]>,
+    /// What a QUIC client has presented. Over TCP, the TLS layer keeps that.
+    pub(crate) quic_certificates: Vec<CertificateDer<'static>>,
 }
 
 impl ClientNames {

@@ -1,5 +1,6 @@
 //! Builds a listener's rustls server configuration from its PEM files.
 
+use std::fmt::Display;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -11,10 +12,11 @@ use rustls::crypto::ring::Ticketer;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
-use rustls::{InconsistentKeys, RootCertStore, ServerConfig, SupportedProtocolVersion};
+use rustls::{InconsistentKeys, ServerConfig, SupportedProtocolVersion};
 use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
+use super::authorities::Authorities;
 use super::client_hello::RECORD_HEADER_BYTES;
 use super::error::{CertificateError, CrlError};
 use super::expiry::Expiry;
@@ -31,6 +33,7 @@ const TLS_1_3_ONLY: &[&SupportedProtocolVersion] = &[&TLS13];
 #[derive(Debug)]
 pub struct LoadedTls {
     pub(super) server: Arc<ServerConfig>,
+    pub(super) authorities: Arc<Authorities>,
     pub(super) revocations: Revocations,
     /// What expires first in each file, by the key that names the file.
     pub(super) expiries: Vec<(&'static str, Expiry)>,
@@ -60,9 +63,11 @@ pub(super) fn load(
     };
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(versions)?;
+    let authorities = Authorities::new(&cas, provider.signature_verification_algorithms);
+    let authorities = authorities.map_err(|error| invalid_ca(config, &error))?;
     let verifies_clients = config.verify != Verify::None;
     let builder = if verifies_clients {
-        let verifier = client_verifier(config, &cas, Arc::clone(&provider), in_force)?;
+        let verifier = client_verifier(config, &authorities, Arc::clone(&provider), in_force)?;
         builder.with_client_cert_verifier(Arc::new(verifier))
     } else {
         builder.with_no_client_auth()
@@ -98,6 +103,7 @@ pub(super) fn load(
     expiries.extend(next_update.map(|expiry| ("crl", expiry)));
     Ok(LoadedTls {
         server: Arc::new(tls),
+        authorities: Arc::new(authorities),
         revocations,
         expiries,
     })
@@ -138,24 +144,20 @@ fn client_ca_file(config: &ListenerTls) -> &Path {
     config.client_ca.as_deref().unwrap_or(Path::new(""))
 }
 
+fn invalid_ca(config: &ListenerTls, cause: &dyn Display) -> CertificateError {
+    CertificateError::InvalidCa {
+        file: client_ca_file(config).to_owned(),
+        cause: cause.to_string(),
+    }
+}
+
 fn client_verifier(
     config: &ListenerTls,
-    cas: &[CertificateDer<'static>],
+    authorities: &Authorities,
     provider: Arc<CryptoProvider>,
     revocations: &Arc<RwLock<Revocations>>,
 ) -> Result<ClientVerifier, CertificateError> {
-    let invalid_ca = |cause: String| CertificateError::InvalidCa {
-        file: client_ca_file(config).to_owned(),
-        cause,
-    };
-    let mut roots = RootCertStore::empty();
-    for certificate in cas {
-        roots
-            .add(certificate.clone())
-            .map_err(|error| invalid_ca(error.to_string()))?;
-    }
-    let roots = Arc::new(roots);
-    let algorithms = provider.signature_verification_algorithms;
+    let roots = Arc::clone(&authorities.roots);
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider);
     let builder = match config.verify {
         Verify::Optional => builder.allow_unauthenticated(),
@@ -163,11 +165,11 @@ fn client_verifier(
     };
     let inner = builder
         .build()
-        .map_err(|error| invalid_ca(error.to_string()))?;
+        .map_err(|error| invalid_ca(config, &error))?;
     Ok(ClientVerifier {
         inner,
         v1_cas: config.allow_v1_certificates.then_some(roots),
-        algorithms,
+        algorithms: authorities.algorithms,
         revocations: Arc::clone(revocations),
     })
 }

@@ -4,8 +4,9 @@
 //! time, and `client_names` extracts the names from a client's certificate. `verifier` refuses the
 //! certificates in `revocation`'s index, and `expiry` says when a file must be replaced.
 //! `client_hello` adapts the configuration to a small TLS stack, and `x509_v1` verifies the
-//! certificates of version 1.
+//! certificates of version 1. `authorities` finds the CAs that decide a client's tenant.
 
+mod authorities;
 mod client_hello;
 mod client_names;
 mod error;
@@ -16,6 +17,7 @@ mod revocation;
 mod verifier;
 mod x509_v1;
 
+pub use authorities::authority_key_hashes;
 pub(crate) use client_hello::{ClientHello, HelloProgress};
 pub use client_names::ClientNames;
 pub use error::{CertificateError, CrlError};

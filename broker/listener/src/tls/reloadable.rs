@@ -5,12 +5,15 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use quorate_conf::ListenerTls;
 use rustls::ServerConfig;
+use rustls_pki_types::UnixTime;
 
+use super::authorities::Authorities;
 use super::client_names::ClientNames;
 use super::error::CertificateError;
 use super::expiry::Expiry;
 use super::load::{LoadedTls, load};
 use super::revocation::Revocations;
+use crate::layers::Layers;
 
 #[derive(Debug)]
 pub struct ReloadableTls {
@@ -18,6 +21,7 @@ pub struct ReloadableTls {
     has_websocket: bool,
     /// The rustls configuration built from the listener's settings and the contents of its files.
     current: Mutex<Arc<ServerConfig>>,
+    authorities: Mutex<Arc<Authorities>>,
     revocations: Arc<RwLock<Revocations>>,
     expiries: Mutex<Vec<(&'static str, Expiry)>>,
 }
@@ -33,6 +37,7 @@ impl ReloadableTls {
         Ok(Self {
             has_websocket,
             current: Mutex::new(loaded.server),
+            authorities: Mutex::new(loaded.authorities),
             revocations,
             expiries: Mutex::new(loaded.expiries),
         })
@@ -53,6 +58,7 @@ impl ReloadableTls {
     pub fn replace(&self, loaded: LoadedTls) -> bool {
         let has_changed = *self.revocations.read() != loaded.revocations;
         *self.revocations.write() = loaded.revocations;
+        *self.authorities.lock() = loaded.authorities;
         *self.current.lock() = loaded.server;
         *self.expiries.lock() = loaded.expiries;
         has_changed
@@ -61,6 +67,19 @@ impl ReloadableTls {
     /// Whether the lists in force revoke the client's certificate or one of its intermediates.
     pub fn is_revoked(&self, client: &ClientNames) -> bool {
         self.revocations.read().contains_any(&client.chain)
+    }
+
+    /// The key hashes of the CAs above the certificate of a client with these `layers`, from the
+    /// root down. This verifies signatures. `None` if the CAs in force do not accept it.
+    pub fn authorities_of(
+        &self,
+        client: &ClientNames,
+        layers: Option<&Layers>,
+    ) -> Option<Vec<[u8; 32]>> {
+        let chain = layers.and_then(Layers::peer_certificates);
+        let chain = chain.unwrap_or(&client.quic_certificates);
+        let authorities = Arc::clone(&self.authorities.lock());
+        authorities.above(chain, UnixTime::now())
     }
 
     /// What expires first in each file in force, by its key: `cert`, `client_ca` or `crl`.

@@ -45,13 +45,14 @@ impl<'a> V1Certificate<'a> {
         SubjectPublicKeyInfoDer::from(self.0.public_key().raw)
     }
 
-    /// Checks the validity period and the issuer's signature, but not revocation.
+    /// Checks the validity period and the issuer's signature, but not revocation. Returns the
+    /// issuer's key.
     pub(super) fn verify(
         &self,
         cas: &RootCertStore,
         algorithms: &WebPkiSupportedAlgorithms,
         now: UnixTime,
-    ) -> Result<(), Error> {
+    ) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         let validity = self.0.validity();
         if now < validity.not_before.timestamp() {
@@ -72,7 +73,7 @@ impl<'a> V1Certificate<'a> {
             } else if ca.name_constraints.is_some() {
                 refusal = V1Refusal::ConstrainedIssuer;
             } else {
-                return Ok(());
+                return Ok(key);
             }
         }
         Err(refusal.into())
@@ -116,7 +117,7 @@ pub(super) fn predates_v3(der: &[u8]) -> bool {
 }
 
 /// Tries those of `algorithms` that are for this type of key.
-fn has_signed(
+pub(super) fn has_signed(
     key: &SubjectPublicKeyInfoDer<'_>,
     algorithms: &[&dyn SignatureVerificationAlgorithm],
     message: &[u8],

@@ -15,11 +15,12 @@
 //!
 //! See `docs/design/client-ownership.md` for the protocol and its invariants.
 
+use crate::state::quotas::Holder;
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::atomic::Ordering;
 
-use quorate_model::ids::{Epoch, Origin, Revision};
+use quorate_model::ids::{Epoch, Origin, Revision, TenantId};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::hold::Hold;
 use quorate_model::session::id_range::IdRange;
@@ -265,8 +266,8 @@ impl ClaimHandler<'_> {
             Some(configured) => configured as usize,
             None => self.shared.config.auto_max_sessions(),
         };
-        let has_used_share = pending.identity.user().is_some_and(|user| {
-            let percent = self.shared.quotas.session_count(user) * 100 / max_sessions;
+        let has_used_share = Holder::of(&pending.identity).is_some_and(|holder| {
+            let percent = self.shared.quotas.session_count(&holder) * 100 / max_sessions;
             percent > 0 && percent as u64 >= self.shared.cluster_quotas().principal_percent
         });
         if self.shared.metrics.sessions.load(Ordering::Relaxed) < max_sessions && !has_used_share {
@@ -335,7 +336,7 @@ impl ClaimHandler<'_> {
             claim_command(
                 client.clone(),
                 user,
-                self.adopts_anonymous(),
+                self.adopts_anonymous(pending.identity.tenant),
                 will,
                 expected_epoch,
             )
@@ -377,7 +378,7 @@ impl ClaimHandler<'_> {
                 clean_start: params.clean_start,
                 expiry_s: params.session_expiry_s,
                 user: pending.identity.user().cloned(),
-                adopts_anonymous: self.adopts_anonymous(),
+                adopts_anonymous: self.adopts_anonymous(pending.identity.tenant),
                 will: pending.stored_will(),
                 // The starting position in each shard, used only if the claim creates the session.
                 cursors: self.shared.log.end_cursors().unwrap_or_default(),
@@ -451,6 +452,13 @@ impl ClaimHandler<'_> {
             // The expected epoch was wrong.
             Some(Reply::Rejected(Rejection::ClaimLost { current })) => {
                 self.retry(key, pending, current);
+            }
+            // A tenant at its quota must not be able to flood the node's log.
+            Some(Reply::Rejected(rejection @ Rejection::TooLarge { .. }))
+                if !pending.identity.tenant.is_default() =>
+            {
+                let detail = rejection.to_string();
+                self.refuse(key, &pending, ReasonCode::QuotaExceeded, &detail);
             }
             Some(reply) => {
                 tracing::warn!(?reply, "client claim rejected");
@@ -813,7 +821,7 @@ impl ClaimHandler<'_> {
         let clean_start = params.clean_start;
         let client = params.client_id.clone();
         let has_will = params.will.is_some();
-        let account = self.shared.quotas.account(identity.user());
+        let account = self.shared.quotas.account(Holder::of(&identity));
         let expires = identity.expires(&self.shared.clock);
         // A delayed will is cancelled if the client resumes its session in time.
         let mut is_will_due = previous_will
@@ -823,7 +831,8 @@ impl ClaimHandler<'_> {
         let mut connack = params.connack(session_present, final_auth_data.as_deref(), limits);
         let mut user_properties = Vec::new();
         if params.negotiated.is_connector {
-            connack.diagnostics.user_properties = self.cluster_properties(&mut user_properties);
+            connack.diagnostics.user_properties =
+                self.cluster_properties(&client, &mut user_properties);
         }
         let connack = Packet::ConnAck(connack);
         trace_packet(&self.shared.tracer, TraceKind::Sent, &client, &connack);
@@ -895,11 +904,15 @@ impl ClaimHandler<'_> {
         (version >= IdRange::SINCE_VERSION).then(IdRange::default)
     }
 
-    fn cluster_properties<'b>(&self, buffer: &'b mut Vec<u8>) -> UserProperties<'b> {
+    fn cluster_properties<'b>(
+        &self,
+        client: &ClientId,
+        buffer: &'b mut Vec<u8>,
+    ) -> UserProperties<'b> {
         let mut properties = Vec::new();
         self.shared.control.view(&mut |view| {
             if let Some(cluster) = view.cluster() {
-                properties.push((CLUSTER_PROPERTY, cluster.id.to_string()));
+                properties.push((CLUSTER_PROPERTY, client.tenant().broker_id(cluster.id)));
                 properties.push((VERSION_PROPERTY, view.cluster_version().to_string()));
             }
         });
@@ -975,14 +988,18 @@ impl ClaimHandler<'_> {
 
     fn is_adoptable(&self, session: SessionKey) -> bool {
         let entry = &self.sessions[session];
-        entry.access.user().is_none() && entry.connection.is_none() && self.adopts_anonymous()
+        let is_offline_anonymous = entry.access.user().is_none() && entry.connection.is_none();
+        is_offline_anonymous && self.adopts_anonymous(entry.session.client_id().tenant())
     }
 
     /// Once anonymous access has ended, an offline anonymous session goes to the first principal
     /// that asks for it. Otherwise, giving a fleet credentials would lock it out of its sessions.
-    fn adopts_anonymous(&self) -> bool {
+    fn adopts_anonymous(&self, tenant: TenantId) -> bool {
         let policy = self.shared.policy.get();
-        !self.shared.authenticator.allows_anonymous_anywhere(&policy)
+        !self
+            .shared
+            .authenticator
+            .allows_anonymous_anywhere(tenant, &policy)
     }
 
     fn refuse_user_mismatch(&mut self, key: ConnectionKey, pending: &PendingConnect) {

@@ -40,7 +40,7 @@ pub(super) fn check(
     };
     let name = match pattern.source() {
         NameSource::UserName => {
-            let name = principal.as_ref().map(|principal| principal.name.as_str());
+            let name = principal.as_ref().map(|principal| principal.name.plain());
             // Such a name only repeats the ID that the client has chosen.
             name.filter(|name| !name.starts_with(UserName::CLIENT_ID_PREFIX))
         }

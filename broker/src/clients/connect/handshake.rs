@@ -5,6 +5,7 @@
 //! Also handles re-authentication: an AUTH exchange on an established connection, during which
 //! other packets continue to flow.
 
+use quorate_model::ids::TenantId;
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -12,10 +13,10 @@ use std::sync::atomic::Ordering;
 
 use data_encoding::BASE64;
 use quorate_auth::scram::{self, Step};
-use quorate_auth::{Certificate, Login, Progress, Refusal, Verdict};
+use quorate_auth::{Certificate, Login, Progress, Refusal, Tenancy, Verdict};
 use quorate_conf::CertificateName;
 use quorate_listener::ClientNames;
-use quorate_model::access::UserName;
+use quorate_model::access::{Policy, UserName};
 use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::codec::frame::Frame;
 use quorate_mqtt::codec::{DecodeError, decode, decode_connect};
@@ -28,7 +29,7 @@ use super::client_id;
 use super::refusal::{Applicant, recorded_part};
 use super::waiting::OVERLOADED;
 use crate::clients::presence;
-use crate::messaging::authorization::is_banned;
+use crate::messaging::authorization::{admitted_tenant, is_banned, is_banned_before_login};
 use crate::shared::Shared;
 use crate::state::connection::{
     AuthStage, Authenticating, Connection, Connections, Identity, LoginBudget, PendingConnect,
@@ -78,12 +79,13 @@ impl HandshakeHandler<'_> {
     }
 
     fn on_connect(&mut self, key: ConnectionKey, connect: &Connect<'_>, bytes: usize) {
+        let tenant = self.claimed_tenant(key, connect);
         // The client ID is validated later; this copy is only for traces.
         let traced_client = self
             .shared
             .tracer
             .is_active()
-            .then(|| ClientId::new(connect.client_id).ok())
+            .then(|| ClientId::in_tenant(tenant, connect.client_id).ok())
             .flatten();
         if let Some(client) = &traced_client {
             trace_packet(
@@ -96,6 +98,7 @@ impl HandshakeHandler<'_> {
         let applicant = Applicant {
             key,
             version: connect.version,
+            tenant,
             client: Some(connect.client_id),
             user_name: connect.user_name.map(recorded_part),
         };
@@ -162,8 +165,9 @@ impl HandshakeHandler<'_> {
         let address = identity.address;
         let listener = &shared.listeners[usize::from(identity.listener)];
         if listener.config().common.proxy_protocol && !self.connections.count_address(key) {
+            let client = applicant.stored_client();
             let refusal = refusals::Refusal {
-                client: applicant.client,
+                client: client.as_deref(),
                 ..refusals::Refusal::at_limit(RefusalCause::AddressLimit)
             };
             self.connections
@@ -176,11 +180,25 @@ impl HandshakeHandler<'_> {
         match ConnectParams::negotiate(&effective_connect, &shared.limits.get(), generate_client_id)
         {
             // The user is not known yet, so the claim checks the bans again.
-            Ok(params) if is_banned(shared, &params.client_id, None, address) => {
+            Ok(params) if is_banned_before_login(shared, &params.client_id, address) => {
                 self.refuse(applicant, ReasonCode::Banned, &"the client is banned");
             }
-            Ok(params) => self.authenticate(key, params, connect, bytes),
+            Ok(params) => self.authenticate(key, params, (connect, tenant), bytes),
             Err(refusal) => self.refuse(applicant, refusal.reason(), &refusal),
+        }
+    }
+
+    /// The tenant whose operators are to see the CONNECT if it is refused. It is unverified.
+    fn claimed_tenant(&self, key: ConnectionKey, connect: &Connect<'_>) -> TenantId {
+        let policy = self.shared.policy.get();
+        let tenants = policy.tenants();
+        let Some(connection) = self.connections.get(key).filter(|_| !tenants.is_empty()) else {
+            return TenantId::DEFAULT;
+        };
+        let listener = usize::from(connection.anonymous_identity().listener);
+        match self.shared.authenticator.listener_tenant(listener, &policy) {
+            Ok(tenant) if !tenant.is_default() => tenant,
+            _ => tenants.split_login(connect.user_name.unwrap_or_default()).0,
         }
     }
 
@@ -188,7 +206,7 @@ impl HandshakeHandler<'_> {
         &mut self,
         key: ConnectionKey,
         params: ConnectParams,
-        connect: &Connect<'_>,
+        (connect, claimed_tenant): (&Connect<'_>, TenantId),
         bytes: usize,
     ) {
         let Some(connection) = self.connections.get(key) else {
@@ -199,7 +217,10 @@ impl HandshakeHandler<'_> {
             panic!("CONNECT handled in an unexpected phase: {connection:?}");
         };
         let shared = self.shared;
-        let identity = connection.anonymous_identity();
+        let identity = Identity {
+            tenant: claimed_tenant,
+            ..connection.anonymous_identity()
+        };
         let listener = usize::from(identity.listener);
         self.handshakes.connect_count += 1;
         let connect_seq = self.handshakes.connect_count;
@@ -215,10 +236,15 @@ impl HandshakeHandler<'_> {
         let credentials =
             connect.user_name.map_or(0, str::len) + connect.password.map_or(0, <[u8]>::len);
         let bytes = bytes.saturating_sub(credentials);
+        let policy = shared.policy.get();
+        let tenancy = match tenancy(shared, connection, &policy) {
+            Ok(tenancy) => tenancy,
+            Err(refusal) => return self.on_verdict(key, pending, Err(refusal)),
+        };
         // An authentication method takes precedence over a password and a certificate.
         if let Some(method) = connect.auth_method {
             let data = connect.auth_data.unwrap_or_default();
-            let step = begin_exchange(shared, listener, method, data);
+            let step = begin_exchange(shared, listener, &tenancy, method, data);
             if matches!(step, Step::Challenge { .. })
                 && !self.start_waiting(key, &mut pending, bytes)
             {
@@ -236,6 +262,7 @@ impl HandshakeHandler<'_> {
             user_name: connect.user_name.map(str::to_owned),
             password: connect.password.map(<[u8]>::to_vec),
             certificate: names.map(|names| certificate(names, kind)),
+            tenancy,
         };
         let mailboxes = Arc::clone(&shared.mailboxes);
         let reactor = self.turn.reactor();
@@ -246,7 +273,6 @@ impl HandshakeHandler<'_> {
                 verdict,
             });
         };
-        let policy = shared.policy.get();
         match (shared.authenticator).authenticate(listener, login, &policy, reply) {
             Progress::Done(verdict) => self.on_verdict(key, pending, verdict),
             Progress::Pending(ticket) => {
@@ -293,17 +319,28 @@ impl HandshakeHandler<'_> {
         mut pending: Box<PendingConnect>,
         verdict: Verdict,
     ) {
+        let shared = self.shared;
         let connection = self.connections.get(key);
-        match client_id::check(self.shared, connection, &pending.params.client_id, verdict) {
-            Ok(principal) => {
-                pending.identity.principal = principal;
-                pending.charge = None;
-                self.start_claim(key, pending);
-            }
+        let listener = usize::from(pending.identity.listener);
+        let verdict = client_id::check(shared, connection, &pending.params.client_id, verdict);
+        let admitted = verdict.and_then(|principal| {
+            let policy = shared.policy.get();
+            let tenant = admitted_tenant(shared, &policy, listener, principal.as_deref())?;
+            Ok((tenant, principal))
+        });
+        let (tenant, principal) = match admitted {
+            Ok(admitted) => admitted,
             Err(refusal) => {
-                let reason = report_refusal(self.shared, refusal);
-                self.refuse(Applicant::new(key, &pending), reason, &refusal);
+                let reason = report_refusal(shared, refusal);
+                return self.refuse(Applicant::new(key, &pending), reason, &refusal);
             }
+        };
+        pending.identity.tenant = tenant;
+        pending.identity.principal = principal;
+        pending.charge = None;
+        match pending.params.enter_tenant(tenant) {
+            Ok(()) => self.start_claim(key, pending),
+            Err(refusal) => self.refuse(Applicant::new(key, &pending), refusal.reason(), &refusal),
         }
     }
 
@@ -440,7 +477,7 @@ impl HandshakeHandler<'_> {
         pool: Pool,
     ) {
         let holder = match identity.user() {
-            Some(user) => format!("user {:?} has", user.as_str()),
+            Some(user) => format!("user {:?} has", user.plain()),
             None => "anonymous clients have".to_owned(),
         };
         let detail = format!("no connection is free, and {holder} at least an even share");
@@ -523,6 +560,7 @@ impl HandshakeHandler<'_> {
                 let applicant = Applicant {
                     key,
                     version: Version::V3_1_1,
+                    tenant: TenantId::DEFAULT,
                     client: None,
                     user_name: None,
                 };
@@ -577,8 +615,10 @@ impl HandshakeHandler<'_> {
         let entry = &mut self.sessions[session];
         let step = match (auth.reason, entry.reauthentication.take()) {
             (ReasonCode::ReAuthenticate, None) => {
-                let listener = usize::from(entry.access.identity().listener);
-                begin_exchange(self.shared, listener, method, data)
+                let identity = entry.access.identity();
+                let listener = usize::from(identity.listener);
+                let tenancy = Tenancy::new(Some(identity.tenant), &self.shared.policy.get());
+                begin_exchange(self.shared, listener, &tenancy, method, data)
             }
             (ReasonCode::ContinueAuthentication, Some(exchange)) => exchange.advance(data),
             // The client continued without an exchange in progress, or restarted during one.
@@ -616,7 +656,34 @@ impl HandshakeHandler<'_> {
     }
 }
 
-fn begin_exchange(shared: &Shared, listener: usize, method: &str, data: &[u8]) -> Step {
+/// What the connection's listener and certificate say about its tenant.
+fn tenancy(shared: &Shared, connection: &Connection, policy: &Policy) -> Result<Tenancy, Refusal> {
+    let index = usize::from(connection.anonymous_identity().listener);
+    let bound = shared.authenticator.bound_tenant(index, policy)?;
+    let mut tenancy = Tenancy::new(bound, policy);
+    let listener = &shared.listeners[index];
+    // A proxy that terminates TLS does not report the CAs.
+    let Some((tls, names)) = listener.tls().zip(connection.client_names()) else {
+        return Ok(tenancy);
+    };
+    let mut authorities = Vec::new();
+    if policy.tenants().are_in_use() {
+        let verified = tls.authorities_of(names, connection.layers());
+        authorities = verified.ok_or(Refusal::StaleCertificate)?;
+    }
+    let config = listener.config();
+    let requires_tenant = config.tls.as_ref().is_some_and(|tls| tls.require_tenant_ca);
+    tenancy.add_certificate(&authorities, requires_tenant)?;
+    Ok(tenancy)
+}
+
+fn begin_exchange(
+    shared: &Shared,
+    listener: usize,
+    tenancy: &Tenancy,
+    method: &str,
+    data: &[u8],
+) -> Step {
     let policy = shared.policy.get();
     if method != scram::METHOD || !shared.authenticator.offers_scram(listener, &policy) {
         return Step::Refused(Refusal::UnknownMethod);
@@ -625,7 +692,7 @@ fn begin_exchange(shared: &Shared, listener: usize, method: &str, data: &[u8]) -
     (shared.control).view(&mut |view| cluster = view.cluster().map(|formed| formed.id));
     // There is no view while the node rejoins.
     cluster.map_or(Step::Refused(Refusal::Busy), |cluster| {
-        scram::begin(data, &nonce(), cluster, &policy)
+        scram::begin(data, &nonce(), cluster, tenancy, &policy)
     })
 }
 
@@ -646,6 +713,11 @@ fn report_refusal(shared: &Shared, refusal: Refusal) -> ReasonCode {
         Refusal::MissingCredentials
         | Refusal::Malformed(_)
         | Refusal::Unsupported(_)
+        | Refusal::UnknownTenant
+        | Refusal::TenantSuspended
+        | Refusal::TenantMismatch
+        | Refusal::CertificateWithoutTenant
+        | Refusal::StaleCertificate
         | Refusal::WrongProof => ReasonCode::NotAuthorized,
     }
 }

@@ -1,5 +1,8 @@
 //! Refuses a CONNECT, and leaves a record of it for the operator.
 
+use quorate_model::ids::TenantId;
+use quorate_model::tenant;
+use std::borrow::Cow;
 use std::fmt::Display;
 
 use quorate_model::session::client_id::ClientId;
@@ -27,7 +30,9 @@ pub(super) fn recorded_part(user_name: &str) -> &str {
 pub(super) struct Applicant<'a> {
     pub(super) key: ConnectionKey,
     pub(super) version: Version,
-    /// Not necessarily valid. `None` if the CONNECT could not be decoded.
+    /// The tenant that the login claims.
+    pub(super) tenant: TenantId,
+    /// Plain, and not necessarily valid. `None` if the CONNECT could not be decoded.
     pub(super) client: Option<&'a str>,
     /// Unverified, and cut to its [`recorded_part`].
     pub(super) user_name: Option<&'a str>,
@@ -38,9 +43,16 @@ impl<'a> Applicant<'a> {
         Self {
             key,
             version: pending.params.negotiated.version,
-            client: Some(pending.params.client_id.as_str()),
+            tenant: pending.identity.tenant,
+            client: Some(pending.params.client_id.plain()),
             user_name: pending.user_name.as_deref(),
         }
+    }
+
+    /// The client ID under which a refusal is recorded. `None` also if it has a forged prefix.
+    pub(super) fn stored_client(&self) -> Option<Cow<'a, str>> {
+        let client = self.client.filter(|client| !tenant::is_qualified(client))?;
+        Some(self.tenant.qualify(client))
     }
 
     /// Sends an error CONNACK and closes the connection. The client is not told the `detail`.
@@ -68,14 +80,15 @@ impl<'a> Applicant<'a> {
             Some(user_name) => format!("user {user_name:?}: {detail}"),
             None => detail.to_string(),
         };
+        let client = self.stored_client();
         let refusal = Refusal {
             cause: RefusalCause::of(reason),
-            client: self.client,
+            client: client.as_deref(),
             detail: &detail,
         };
         connections.record_refusal(self.key, refusal, turn.now());
         if shared.tracer.is_active()
-            && let Some(Ok(client)) = self.client.map(ClientId::new)
+            && let Some(Ok(client)) = client.map(ClientId::stored)
         {
             let subject = Subject::client(&client);
             let describe = || detail.clone();

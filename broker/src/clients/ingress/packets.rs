@@ -7,6 +7,7 @@
 //! users or rules, every PUBLISH waits, because the node may have missed a revocation.
 
 use quorate_model::ids::ObjectId;
+use quorate_model::ids::TenantId;
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::reserved::DELAYED_PREFIX;
@@ -61,6 +62,8 @@ enum Hold {
     },
     /// The packet would add about this cost to a congested queue.
     Congested(Resource, usize),
+    /// The tenant has used up its rate, for a connection of this weight.
+    TenantRate(u64),
 }
 
 /// A PUBLISH that waits if it is to be forwarded over a busy link.
@@ -178,6 +181,11 @@ impl PacketHandler<'_> {
             let is_small = self.resolved_len(connection, frame) <= MAX_TRICKLE_BYTES;
             return Some(Hold::MemoryLow { is_small });
         }
+        if frame.is_publish()
+            && let Some(hold) = self.hold_for_tenant(connection)
+        {
+            return Some(hold);
+        }
         let usage = &connection.usage;
         let now = self.turn.now();
         let check = |resource: Resource, cost: usize| {
@@ -210,6 +218,17 @@ impl PacketHandler<'_> {
         check(Resource::Log(shard), 0)
     }
 
+    #[inline]
+    fn hold_for_tenant(&self, connection: &Connection) -> Option<Hold> {
+        let traffic = &self.sessions[connection.session()?].traffic;
+        let limit = &traffic.tenant.as_ref()?.limit;
+        let policy = &self.shared.policy;
+        limit.follow(policy.version(), || policy.get_with_version());
+        let now = self.turn.now();
+        let own = || traffic.published.rate(u64::MAX, now);
+        limit.hold(own, now).map(Hold::TenantRate)
+    }
+
     /// `None` if no link is busy. A packet that has just waited for a queue is exempt, or it could
     /// wait for the two in turn for ever.
     #[inline]
@@ -225,12 +244,13 @@ impl PacketHandler<'_> {
         if connection.usage.has_turn || !self.turn.may_yield() {
             return None;
         }
+        let topic = self.resolved_topic(connection, frame)?;
         Some(LargePublish {
             user: LinkUser {
                 key,
                 holder: connection.holder(),
             },
-            topic: self.resolved_topic(connection, frame)?.to_owned(),
+            topic: self.tenant(connection)?.qualify_topic(topic).into_owned(),
             bytes: frame.body.len() as u64,
             is_for_log: frame.is_reliable_publish() || self.shared.config.mqtt.keep_qos_0,
         })
@@ -267,9 +287,10 @@ impl PacketHandler<'_> {
         } else {
             let client = self.sessions[connection.session()?].session.client_id();
             let publisher = Some(ClientHash::from_client(client));
+            let topic = self.tenant(connection)?.qualify_topic(topic);
             self.shared.control.view(&mut |view| {
                 let catalog = view.catalog();
-                catalog.find_matching(topic, &mut matching);
+                catalog.find_matching(&topic, &mut matching);
                 for id in &mut matching {
                     (*id, _) = catalog.select_partition(*id, publisher, view.revision());
                 }
@@ -289,7 +310,16 @@ impl PacketHandler<'_> {
         frame.body.len() + self.resolved_topic(connection, frame).map_or(0, str::len)
     }
 
-    /// `None` unless the frame is a valid PUBLISH.
+    fn tenant(&self, connection: &Connection) -> Option<TenantId> {
+        Some(
+            self.sessions[connection.session()?]
+                .access
+                .identity()
+                .tenant,
+        )
+    }
+
+    /// The plain topic. `None` unless the frame is a valid PUBLISH.
     fn resolved_topic<'t>(&'t self, connection: &Connection, frame: Frame<'t>) -> Option<&'t str> {
         let session = &self.sessions[connection.session()?].session;
         let Ok(Packet::Publish(publish)) = decode(session.negotiated().version, frame) else {
@@ -320,7 +350,28 @@ impl PacketHandler<'_> {
                 }
                 self.connections.await_turn(key, resource, cost, self.turn);
             }
+            // Without the exemption, a packet could wait for the rate and a queue in turn for ever.
+            Hold::TenantRate(weight_ms) => {
+                return !self.connections.replace_has_turn(key, false)
+                    && self.await_tenant_rate(key, weight_ms);
+            }
         }
+        true
+    }
+
+    /// Returns whether the connection now waits.
+    #[cold]
+    fn await_tenant_rate(&mut self, key: ConnectionKey, weight_ms: u64) -> bool {
+        let session = self.connections.session(key);
+        let meters = session.and_then(|session| self.sessions[session].traffic.tenant.clone());
+        let Some(meters) = meters else {
+            return false;
+        };
+        let waiters = &mut self.sessions.rate_waiters;
+        if let Some(tenant) = waiters.add(&meters.limit, key, weight_ms, self.turn.now()) {
+            self.turn.set_timer_in(1, Timer::TenantRate(tenant));
+        }
+        self.connections.pause(key, PauseReason::TenantRate);
         true
     }
 

@@ -322,7 +322,7 @@ impl Frame {
             KIND_MEMBERS => {
                 let mut counts = Vec::new();
                 while !reader.0.is_empty() {
-                    let group = TopicFilter::new(reader.read_str()?);
+                    let group = TopicFilter::stored(reader.read_str()?);
                     let group = group.map_err(|_| BatchError::InvalidFilter)?;
                     counts.push((group, u32::from_le_bytes(reader.read_array()?)));
                 }

@@ -23,6 +23,11 @@ pub(crate) fn set_connection(
     entry.connection = connection;
     entry.busy_since = None;
     entry.traffic = ClientTraffic::default();
+    if connection.is_some() {
+        let tenant = entry.session.client_id().tenant();
+        let now = || shared.clock.now();
+        entry.traffic.tenant = shared.tenant_traffic.meters(tenant, addr.reactor, now);
+    }
     if let Some(replays) = &mut entry.retained_cursors {
         // Forget which retained messages the previous connection received live.
         replays.delivered_live.clear();

@@ -240,7 +240,9 @@ impl DeliveryHandler<'_> {
         });
         self.turn
             .add_work(recipients.targets.len() * (broadcast.work_per_target() - 1));
+        let start = self.connections.start_fan_out();
         self.fan_out(&message, broadcast.origin, &mut recipients);
+        self.connections.end_broadcast_slice(start);
         self.delivery.recipients = recipients;
         let was_congested = self.delivery.broadcasts.is_congested();
         self.delivery.broadcasts.advance(next);

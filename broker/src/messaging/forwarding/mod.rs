@@ -384,7 +384,7 @@ impl ForwardHandler<'_> {
                 return;
             }
             for filter in &received.groups {
-                if let Ok(filter) = TopicFilter::new(*filter) {
+                if let Ok(filter) = TopicFilter::stored(*filter) {
                     // The failed peer does not count as a hop.
                     let hops = received.hops.saturating_sub(1);
                     fallback_peers.extend(self.deliver_to_group(&received.message, &filter, hops));
@@ -469,7 +469,7 @@ impl ForwardHandler<'_> {
         // This copy is for groups only. Ordinary subscribers get the copy with zero hops that the
         // publisher's node sends.
         for filter in &received.groups {
-            if let Ok(filter) = TopicFilter::new(*filter) {
+            if let Ok(filter) = TopicFilter::stored(*filter) {
                 self.deliver_to_group(&received.message, &filter, received.hops);
             }
         }
@@ -489,7 +489,7 @@ impl ForwardHandler<'_> {
             return;
         }
         for group in groups {
-            if let Ok(filter) = TopicFilter::new(*group) {
+            if let Ok(filter) = TopicFilter::stored(*group) {
                 self.deliver_to_group(message, &filter, 0);
             }
         }
@@ -518,7 +518,7 @@ impl ForwardHandler<'_> {
         let mut unavailable_groups = Vec::new();
         let router = self.shared.router.read();
         for filter in &received.groups {
-            let Ok(filter) = TopicFilter::new(*filter) else {
+            let Ok(filter) = TopicFilter::stored(*filter) else {
                 continue;
             };
             match self.available_group(&router, &filter) {

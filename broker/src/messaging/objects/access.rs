@@ -110,7 +110,7 @@ pub(crate) fn resolve(
         start,
         mut topics,
         mut delivery_topic,
-    } = ObjectFilter::parse(filter.as_str())?;
+    } = ObjectFilter::parse(entry.access.identity().tenant, filter.as_str())?;
     let client = entry.session.client_id();
     // This comes first, so that a client without rights cannot find out which names exist.
     if !entry.access.may_subscribe(client, filter, qos) {
@@ -134,7 +134,7 @@ pub(crate) fn resolve(
     }
     if delivery_topic == DeliveryTopic::Subscribed {
         // Behind a prefix, `#` matches the topics that start with `$` too.
-        topics.take_if(|topics| topics.as_str() == "#");
+        topics.take_if(|topics| topics.plain() == "#");
     }
     let spec = &object.spec;
     if spec.original_topics() == Some(true) {

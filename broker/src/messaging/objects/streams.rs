@@ -13,6 +13,7 @@
 //!  `── blocked <─────────┴───── no room ──────────'
 //! ```
 
+use quorate_model::tenant;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
@@ -624,7 +625,7 @@ impl StreamHandler<'_> {
         let mut properties = mem::take(&mut self.streams.properties);
         let time = outlet::time_property(self.streams.clock_offset, fetched.time);
         let added = [(OFFSET_PROPERTY, offset.get()), (TIME_PROPERTY, time)];
-        let topic = (ORIGINAL_TOPIC_PROPERTY, fetched.topic);
+        let topic = (ORIGINAL_TOPIC_PROPERTY, tenant::plain(fetched.topic));
         set_user_properties(record.properties, &added, topic, &mut properties);
         let meta = MessageMeta {
             qos: QoS::AtLeastOnce,

@@ -611,7 +611,9 @@ impl ReadHandler<'_> {
         });
         self.turn
             .add_work(recipients.targets.len() * (broadcast.work_per_target() - 1));
+        let start = self.connections.start_fan_out();
         self.fan_out(&logged, &mut recipients, 0);
+        self.connections.end_broadcast_slice(start);
         let reader = &mut *self.log_reader;
         reader.recipients = recipients;
         reader.broadcasts.advance(next);

@@ -7,6 +7,7 @@
 //! The removal lets the client's next connection publish. Its messages may bypass the log, so a
 //! will that goes through the log also waits until each node that reads it there has delivered it.
 
+use quorate_model::tenant::{self, TenantId};
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
@@ -258,7 +259,10 @@ impl PublishHandler<'_> {
     ) -> Result<(), ReasonCode> {
         let follows_refusal =
             source.is_some_and(|source| source.is_refused.load(Ordering::Relaxed));
-        if follows_refusal || self.turn.is_fenced() || self.turn.is_draining() {
+        // A source takes this reason as temporary, so a suspension loses none of its messages.
+        let tenant = TenantId::of(message.topic());
+        let is_suspended = !self.is_active(tenant);
+        if follows_refusal || is_suspended || self.turn.is_fenced() || self.turn.is_draining() {
             return Err(ReasonCode::ServerUnavailable);
         }
         // A source's message is attributed and authorised like a will.
@@ -272,12 +276,21 @@ impl PublishHandler<'_> {
         if let Some(authored) = &authored
             && !self.is_still_authorized(authored)
         {
+            // Another thread may have replaced the policy since the check above.
+            if !self.is_active(tenant) {
+                return Err(ReasonCode::ServerUnavailable);
+            }
             return Err(ReasonCode::NotAuthorized);
         }
         let mut message = MessageRef::from_shared(message);
-        let (topic, due) = self.split_delay(message.topic)?;
+        let (topic, due) = self.split_delay(tenant::plain(message.topic))?;
+        let stored;
         if due.is_some() {
-            message = MessageRef::new(message.meta, topic, message.properties, message.payload);
+            if tenant::is_qualified(topic) {
+                return Err(ReasonCode::TopicNameInvalid);
+            }
+            stored = tenant.qualify_topic(topic);
+            message = MessageRef::new(message.meta, &stored, message.properties, message.payload);
         }
         let origin = PublishOrigin {
             detached_ack: Some(ack_id),
@@ -287,6 +300,10 @@ impl PublishHandler<'_> {
         };
         self.publish(&message, &origin, authored.as_ref());
         Ok(())
+    }
+
+    fn is_active(&self, tenant: TenantId) -> bool {
+        tenant.is_default() || self.shared.policy.get().tenants().is_active(tenant)
     }
 
     pub(super) fn refuse_request(&mut self, ack_id: PendingAckId, refusal: Refusal) {

@@ -20,6 +20,8 @@ mod pending_acks;
 mod plan;
 mod tail_queries;
 
+use quorate_model::tenant;
+use quorate_model::text::MAX_TEXT_BYTES;
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -72,6 +74,8 @@ pub(crate) struct Publishes {
     pending_acks: PendingAcks<Waiter>,
     /// Reused for the encoded MQTT 5 properties of each PUBLISH.
     properties: Vec<u8>,
+    /// Reused for the stored topic of each PUBLISH in a tenant.
+    topic: String,
     unconfirmed_events: usize,
     undelivered_wills: Vec<UndeliveredWills>,
     tail_queries: TailQueries,
@@ -96,6 +100,7 @@ impl Publishes {
         Self {
             pending_acks: PendingAcks::new(),
             properties: Vec::new(),
+            topic: String::new(),
             unconfirmed_events: 0,
             undelivered_wills: Vec::new(),
             tail_queries: TailQueries::new(),
@@ -207,6 +212,26 @@ impl PublishHandler<'_> {
             Ok(split) => split,
             Err(reason) => return self.reject_topic(session, inbound, reason),
         };
+        let tenant = self.sessions[session].access.identity().tenant;
+        let mut buffer = mem::take(&mut self.publishes.topic);
+        let stored = tenant.qualify_topic_in(topic, &mut buffer);
+        if tenant::is_qualified(topic) || stored.len() > MAX_TEXT_BYTES {
+            self.reject_topic(session, inbound, ReasonCode::TopicNameInvalid);
+        } else {
+            self.publish_inbound(session, inbound, stored, due);
+        }
+        self.publishes.topic = buffer;
+    }
+
+    /// `topic` is the stored form of the one that subscribers will see.
+    #[inline]
+    fn publish_inbound(
+        &mut self,
+        session: SessionKey,
+        inbound: &InboundPublish<'_>,
+        topic: &str,
+        due: Option<Timestamp>,
+    ) {
         let entry = &mut self.sessions[session];
         let publish = &inbound.publish;
         entry

@@ -4,6 +4,7 @@
 //! A delayed message is only appended. When it is due, it is published like a request of the admin
 //! API, on behalf of its author.
 
+use quorate_model::ids::TenantId;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -138,15 +139,19 @@ impl PublishHandler<'_> {
 
     /// Makes the objects that refuse `author` by name count as full.
     #[cold]
-    fn apply_refusals_by_name(&self, author: Author<'_>, matching: &mut [MatchedObject]) {
+    fn apply_refusals_by_name(
+        &self,
+        author: Author<'_>,
+        topic: &str,
+        matching: &mut [MatchedObject],
+    ) {
         let client = author.client_key();
         self.shared.control.view(&mut |view| {
             for object in &mut *matching {
-                // The two differ for an anonymous client.
-                let holder = if object.id == ObjectId::DELAYED {
-                    author.principal_key()
-                } else {
-                    author.holder_key()
+                let holder = match view.catalog().get(object.id) {
+                    _ if object.id == ObjectId::DELAYED => author.delayed_key(topic),
+                    Some(found) => author.holder_key_in(found.name.tenant(), topic),
+                    None => author.holder_key(),
                 };
                 let status = view.catalog().status(object.id);
                 object.fill = object.fill.max(status.fill_for([holder, client]));
@@ -210,7 +215,7 @@ impl PublishHandler<'_> {
             shards_with_id,
         } = selection.unwrap_or_default();
         if matching.iter().any(|object| object.refuses_by_name) {
-            self.apply_refusals_by_name(self.author(origin, will), &mut matching);
+            self.apply_refusals_by_name(self.author(origin, will), message.topic, &mut matching);
         }
         let is_reliable = message.meta.qos != QoS::AtMostOnce;
         let may_use_reserve = is_reliable && !origin.can_be_refused();
@@ -344,7 +349,7 @@ impl PublishHandler<'_> {
         if version < EventSubject::SINCE_VERSION {
             return None;
         }
-        EventSubject::of(event.payload)
+        EventSubject::of(event.topic, event.payload)
     }
 
     /// Stores a client event in `sink` alone, if that captures its topic. No subscriber gets it.
@@ -411,9 +416,16 @@ impl PublishHandler<'_> {
         };
         let now = self.shared.control.cluster_time();
         let mut verdict = None;
+        let mut is_orphaned = false;
         self.shared.control.view(&mut |view| {
+            let tenant = TenantId::of(due.topic.as_bytes());
+            is_orphaned = view.policy().tenants().is_deleted(tenant);
             verdict = Some(record.hold_reason_in(&due.topic, view, now));
         });
+        // No operator could list or cancel it any more.
+        if is_orphaned {
+            return due.lease.ack();
+        }
         match verdict {
             // There is no view while the node rejoins.
             None => return due.lease.reject(ReasonCode::ServerUnavailable),
@@ -477,7 +489,7 @@ impl PublishHandler<'_> {
 fn with_author(record: &Record<'_>, message: &Arc<Message>) -> Option<ClientWill> {
     let author = record.delayed_author()?;
     Some(ClientWill {
-        client: ClientId::new(record.author.client_id?).ok()?,
+        client: ClientId::stored(record.author.client_id?).ok()?,
         kind: WillKind::Client,
         author: Some(Box::new(author)),
         is_persistent: false,

@@ -48,7 +48,7 @@ pub(crate) fn retain_command(
     publisher: Option<ClientId>,
     now: MonotonicTime,
 ) -> Command {
-    let Ok(topic) = TopicName::new(message.topic) else {
+    let Ok(topic) = TopicName::stored(message.topic) else {
         panic!("decoder accepted the invalid topic {:?}", message.topic);
     };
     match message.payload {

@@ -1,6 +1,5 @@
 //! Decides whether a session may have a subscription.
 
-use quorate_model::access::UserName;
 use quorate_model::limits::{Resource, Scope};
 use quorate_model::quota::{Exceeded, SMALL_USAGE_BYTES};
 use quorate_model::retained::QoS;
@@ -14,6 +13,7 @@ use quorate_mqtt::time::MonotonicTime;
 
 use crate::messaging::authorization::refuses_prefix;
 use crate::shared::Shared;
+use crate::state::quotas::Holder;
 use crate::state::session::{FilterSet, SessionEntry, group_cost};
 
 /// Limits the sum of `group_cost` over one client's filters. A single message can match all of its
@@ -85,7 +85,7 @@ fn check_form(filter: &TopicFilter, limits: &Limits) -> Result<(), ClientLimit> 
     let pattern = filter.pattern();
     let limit = if limits.has_too_many_levels(pattern) {
         "mqtt.max_topic_levels"
-    } else if limits.forbids_text(filter.as_str()) {
+    } else if limits.forbids_text(&filter.plain()) {
         "mqtt.allow_control_characters"
     } else if pattern.len() > MAX_DEEP_BYTES && is_deep_wildcard(pattern) {
         "the limit of 2KB on a wildcard filter with more than 8 levels"
@@ -150,8 +150,8 @@ fn check_group_overlap(
     if filter.share_group().is_none() {
         return Ok(());
     }
-    let user = entry.access.user();
-    let overlap = shared.quotas.grown_overlap(user, filter);
+    let holder = Holder::of(entry.access.identity());
+    let overlap = shared.quotas.grown_overlap(holder.as_ref(), filter);
     let Some(overlap) = overlap.filter(|bytes| *bytes > MIN_NODE_OVERLAP_BYTES) else {
         return Ok(());
     };
@@ -162,7 +162,7 @@ fn check_group_overlap(
     if overlap * nodes <= MAX_OVERLAP_BYTES {
         return Ok(());
     }
-    if user.is_none() {
+    if holder.is_none() {
         // No filter is empty, so further ones cannot change the result.
         let groups = entry.filters.shared().take(ANONYMOUS_GROUP_BYTES);
         let own: usize = groups.map(|group| group.as_str().len()).sum();
@@ -196,11 +196,12 @@ fn check_complex_shapes(
     let resource = Resource::ComplexShapes;
     let own = filters.shapes().complex_count();
     quotas.check(resource, Scope::Client, own as u64 + 1)?;
-    let user = entry.access.user().map(UserName::as_str);
+    let holder = Holder::of(entry.access.identity());
+    let name = holder.as_ref().map(Holder::name);
     let router = shared.router.read();
     let principals = shared.quotas.shapes();
     let usage = (router.deep_shapes(), &*principals);
-    quotas.check_shape(&shape, user, usage, || own == 0)
+    quotas.check_shape(&shape, name.as_deref(), usage, || own == 0)
 }
 
 /// Checks the principal's share of the routes. Its clients are assumed to subscribe to as much on

@@ -241,6 +241,14 @@ impl SubscribeHandler<'_> {
         !is_only_member
     }
 
+    /// The form in which a valid filter of the session's client is kept. `None` if the prefix of
+    /// its tenant makes it too long.
+    fn stored_filter(&self, session: SessionKey, requested: &str) -> Option<TopicFilter> {
+        let entry = &self.sessions[session];
+        let filter = TopicFilter::in_tenant(entry.access.identity().tenant, requested).ok()?;
+        Some(entry.filters.stored_form(filter))
+    }
+
     /// Adds one subscription and proposes the commands that it needs.
     fn add_subscription(
         &mut self,
@@ -249,10 +257,12 @@ impl SubscribeHandler<'_> {
         subscription_id: Option<NonZeroU32>,
         slot: FilterSlot,
     ) -> PendingFilter {
-        let filter = TopicFilter::new(request.filter)
-            .unwrap_or_else(|error| panic!("filter was validated by the session: {error}"));
-        let filter = self.sessions[session].filters.stored_form(filter);
         let mut options = request.options;
+        let Some(filter) = self.stored_filter(session, request.filter) else {
+            let plain = TopicFilter::new(request.filter)
+                .unwrap_or_else(|error| panic!("filter was validated by the session: {error}"));
+            return PendingFilter::new(plain, options, ReasonCode::TopicFilterInvalid.byte());
+        };
         // The deliveries would not match a subscription to the stored form itself.
         if subscribed_filter(&filter) != request.filter {
             return PendingFilter::new(filter, options, ReasonCode::TopicFilterInvalid.byte());

@@ -1,6 +1,7 @@
 //! What a SUBSCRIBE to a stream or queue adds: the object must exist, and the SUBACK waits for a
 //! *seek*, which finds the reader's position in its stream.
 
+use quorate_model::tenant::without_prefixes;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -113,7 +114,7 @@ impl SubscribeHandler<'_> {
         let pending = self.subscriptions.subscribes.get_mut(slot.subscribe);
         pending
             .reason_string
-            .get_or_insert_with(|| reason.to_string());
+            .get_or_insert_with(|| without_prefixes(&reason.to_string()).into_owned());
         if self
             .shared
             .reserved_prefix_warning

@@ -2,9 +2,9 @@
 //! fill the proposal queue nor occupy the reactor. The connection is paused between slices, and the
 //! remainder counts as one more command that the acknowledgement waits for.
 
+use quorate_model::topic::filter::TopicFilter;
 use std::collections::VecDeque;
 
-use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::packet::{FilterRequest, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 
@@ -157,10 +157,9 @@ impl SubscribeHandler<'_> {
     }
 
     pub(super) fn remove_filter(&mut self, session: SessionKey, slot: u32, filter: &str) {
-        let filter = TopicFilter::new(filter)
-            .unwrap_or_else(|error| panic!("filter was validated by the session: {error}"));
-        let filter = self.sessions[session].filters.stored_form(filter);
-        let existed = self.remove_subscription(session, &filter, Some(slot));
+        let filter = self.stored_filter(session, filter);
+        let existed =
+            filter.is_some_and(|filter| self.remove_subscription(session, &filter, Some(slot)));
         let is_persistent = self.sessions[session].persistent.is_some();
         let pending = &mut self.subscriptions.unsubscribes[slot];
         pending.pending_commands += usize::from(existed && is_persistent);

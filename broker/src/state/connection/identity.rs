@@ -1,5 +1,6 @@
 //! What authentication has established about a connection.
 
+use quorate_model::ids::TenantId;
 use std::net::IpAddr;
 
 use quorate_model::access::{Client, Principal, UserName, WillAuthor};
@@ -15,6 +16,8 @@ use crate::util::{Clock, content_hash};
 pub(crate) struct Identity {
     /// `None` for an anonymous client.
     pub(crate) principal: Option<Box<Principal>>,
+    /// Until the login has succeeded, the one that it claims, for diagnoses only.
+    pub(crate) tenant: TenantId,
     pub(crate) address: IpAddr,
     /// The listener's index in `Listeners`.
     pub(crate) listener: u16,
@@ -24,6 +27,7 @@ impl Identity {
     pub(crate) const fn anonymous(address: IpAddr, listener: u16) -> Self {
         Self {
             principal: None,
+            tenant: TenantId::DEFAULT,
             // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
             address: address.to_canonical(),
             listener,
@@ -35,8 +39,12 @@ impl Identity {
     }
 
     /// Identifies the principal where the largest holder pays. All anonymous clients are one holder,
-    /// because their number costs an attacker nothing.
+    /// because their number costs an attacker nothing. So are all clients of a tenant other than
+    /// the default one.
     pub(crate) fn holder(&self) -> u64 {
+        if let Some(key) = self.tenant.holder_key() {
+            return key;
+        }
         let name = self.user().map_or("", UserName::as_str);
         content_hash(name.as_bytes())
     }

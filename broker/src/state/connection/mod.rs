@@ -98,6 +98,8 @@ pub(crate) enum PauseReason {
     DestinationCongested,
     /// The client has used its share of a busy link to a peer.
     LinkBusy,
+    /// The next packet is a PUBLISH, and the client's tenant has used up its rate.
+    TenantRate,
     /// The connection waits to start its TLS handshake or its claim.
     AwaitingAdmission,
     /// The client waits for its turn at a congested queue, or for the next slice of a large
@@ -329,6 +331,10 @@ impl Connection {
     pub(crate) fn client_names(&self) -> Option<&ClientNames> {
         let from_layers = || self.layers.as_ref()?.client_names();
         self.socket.client_names().or_else(from_layers)
+    }
+
+    pub(crate) fn layers(&self) -> Option<&Layers> {
+        self.layers.as_deref()
     }
 
     /// Whether the output buffer can take more messages.

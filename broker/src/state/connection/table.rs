@@ -1008,6 +1008,7 @@ impl Connections {
                 | PauseReason::AwaitingTurn
                 | PauseReason::HungUp
                 | PauseReason::Stalled
+                | PauseReason::TenantRate
                 | PauseReason::LinkBusy => {}
                 _ => self.paused.push((key, reason)),
             }
@@ -1314,9 +1315,18 @@ impl Connections {
     pub(crate) fn end_fan_out(&mut self, FanOutStart(earlier_writes): FanOutStart) {
         let kept = earlier_writes.max(self.max_writes);
         let small_writes = SMALL_FAN_OUT_WRITES.min(self.max_writes);
-        if self.dirty.len() <= kept.max(earlier_writes + small_writes) {
-            return;
+        if self.dirty.len() > kept.max(earlier_writes + small_writes) {
+            self.postpone_writes(kept);
         }
+    }
+
+    /// Postpones all writes that a slice of a broadcast has added, except large ones. It continues
+    /// in every turn, so even a turn's limit would bring more acks than the next turn reads.
+    pub(crate) fn end_broadcast_slice(&mut self, FanOutStart(earlier_writes): FanOutStart) {
+        self.postpone_writes(earlier_writes);
+    }
+
+    fn postpone_writes(&mut self, kept: usize) {
         let postpone = |key: &mut ConnectionKey| {
             let Some(connection) = lookup(&mut self.slots, *key) else {
                 return true;

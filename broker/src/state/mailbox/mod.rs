@@ -5,6 +5,7 @@
 
 mod event;
 
+use quorate_model::tenant;
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
 use std::ops::Deref;
@@ -46,12 +47,14 @@ impl Mailboxes {
 
     /// Returns the reactor that owns all sessions with this client ID. Shared subscriptions are
     /// assigned to reactors in the same way, by their filter.
+    ///
+    /// The tenant plays no part, because a connection moves to its reactor before it logs in.
     #[allow(
         clippy::disallowed_methods,
         reason = "the hash never leaves this process"
     )]
     pub(crate) fn owning_reactor(&self, client_id: &str) -> ReactorNumber {
-        let hash = FixedState::with_seed(self.hash_seed).hash_one(client_id);
+        let hash = FixedState::with_seed(self.hash_seed).hash_one(tenant::plain(client_id));
         // Use the high bits: the low bits select the bucket in the reactor's session table.
         ReactorNumber::new((hash >> 32) as usize % self.mailboxes.len())
     }

@@ -18,6 +18,7 @@ mod traffic;
 mod wide_windows;
 mod withheld;
 
+use crate::state::tenant_traffic::RateWaiters;
 use crate::util::ids::LogGeneration;
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
@@ -303,6 +304,7 @@ pub(crate) struct Sessions {
     /// Equals `Turn::is_fenced`.
     is_fenced: bool,
     pub(crate) wide_windows: WideWindows,
+    pub(crate) rate_waiters: RateWaiters,
     pub(crate) drops: Drops,
     incidents: SessionIncidents,
     tracer: Arc<Tracer>,
@@ -338,6 +340,7 @@ impl Sessions {
             due_announcements: Vec::new(),
             is_fenced: false,
             wide_windows: WideWindows::new(),
+            rate_waiters: RateWaiters::default(),
             drops: Drops::new(Arc::clone(&tracer)),
             incidents: SessionIncidents::default(),
             tracer,
@@ -568,9 +571,11 @@ impl Sessions {
         }
         let outbox = connection.and_then(|key| connections.outbox(key, format));
         let meter = &mut traffic.delivered;
+        let tenant = traffic.tenant.as_deref();
         let outbox = outbox.map(|inner| MeteredOutbox {
             inner,
             meter,
+            tenant,
             pace,
             now,
         });

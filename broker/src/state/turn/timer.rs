@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_model::ids::TenantId;
 use quorate_mqtt::time::MonotonicTime;
 
 use crate::util::ids::{ConnectionKey, SessionHandle, SessionKey};
@@ -24,6 +25,8 @@ pub(crate) enum Timer {
     Session(SessionKey, u32),
     /// Resumes reading from a connection that exceeded its rate limit.
     RateLimit(ConnectionKey),
+    /// Resumes the publishers that wait for this tenant's rate, as far as it allows.
+    TenantRate(TenantId),
     /// Ends the wait for a disconnected client's queued packets to be processed.
     DeferredClose(ConnectionKey),
     /// Ends the wait of a CONNECT for the publishes of the client's previous connection.

@@ -1,5 +1,7 @@
 //! Measures a rate of messages without a timer.
 
+use std::sync::atomic::{AtomicU32, Ordering};
+
 use quorate_mqtt::time::MonotonicTime;
 
 const WINDOW_MS: u64 = 5_000;
@@ -52,7 +54,7 @@ impl Meter {
         }
     }
 
-    pub(super) fn is_idle(mut self, now: MonotonicTime) -> bool {
+    pub(crate) fn is_idle(mut self, now: MonotonicTime) -> bool {
         self.advance(now);
         self.current.messages == 0 && self.previous.messages == 0
     }
@@ -71,6 +73,43 @@ impl Meter {
         };
         self.current = Counts::default();
         self.window = window;
+    }
+}
+
+/// A meter that one thread writes and others read, without a lock. A read that races with the
+/// start of a window can be off by that window.
+#[derive(Debug, Default)]
+pub(crate) struct SharedMeter([AtomicU32; 5]);
+
+impl SharedMeter {
+    #[inline]
+    pub(crate) fn record(&self, payload: &[u8], now: MonotonicTime) {
+        let mut meter = self.get();
+        meter.record(payload, now);
+        let values = [
+            meter.window,
+            meter.current.messages,
+            meter.current.bytes,
+            meter.previous.messages,
+            meter.previous.bytes,
+        ];
+        for (cell, value) in self.0.iter().zip(values) {
+            cell.store(value, Ordering::Relaxed);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn get(&self) -> Meter {
+        let load = |index: usize| self.0[index].load(Ordering::Relaxed);
+        let counts = |index: usize| Counts {
+            messages: load(index),
+            bytes: load(index + 1),
+        };
+        Meter {
+            window: load(0),
+            current: counts(1),
+            previous: counts(3),
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! A tree of the topics that have had a message, in bounded memory.
+//! A tree of one tenant's topics that have had a message, by plain name and in bounded memory.
 //!
 //! A *branch* is a topic with all topics below it. A message counts for every branch on its path
 //! that the tree has room for, so the rate of a branch is exact even if its children are missing.
@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use quorate_model::retained::QoS;
+use quorate_model::tenant;
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::time::MonotonicTime;
 
@@ -87,7 +88,7 @@ impl Tree {
         let mut current = ROOT;
         self.branches[ROOT].count(message, now);
         let mut path_bytes = 0;
-        for (depth, name) in message.topic.split('/').enumerate() {
+        for (depth, name) in tenant::plain(message.topic).split('/').enumerate() {
             path_bytes += name.len() + 1;
             let mut child = self.child(current, name);
             if child.is_none() && path_bytes <= MAX_PATH_BYTES {

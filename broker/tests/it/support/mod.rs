@@ -7,6 +7,7 @@
 //! - `local_control_plane`: an in-memory stand-in for the replicated cluster state.
 //! - `local_log`: an in-memory stand-in for the log of messages for persistent sessions.
 //! - `packets`: builders for common packets.
+//! - `tenants`: creates tenants, and runs all tests in one if `TEST_IN_TENANT` is set.
 //! - `users`, `scram_client`: stored users and SCRAM authentication.
 
 #![allow(dead_code, unused_imports)]
@@ -16,6 +17,7 @@ mod local_control_plane;
 mod local_log;
 mod packets;
 pub(crate) mod scram_client;
+pub(crate) mod tenants;
 pub(crate) mod users;
 mod web_socket;
 
@@ -112,10 +114,14 @@ impl TestBroker {
     pub(crate) fn with_config(configure: impl FnOnce(&mut BrokerConfig)) -> Self {
         let mut config = Self::default_config();
         configure(&mut config);
+        tenants::move_listeners(&mut config);
         let control_plane = Arc::new(LocalControlPlane::new());
         let broker =
             Broker::start_with_peers(config, control_plane.clone(), control_plane.peers.clone())
                 .unwrap();
+        if !tenants::under_test().is_default() {
+            tenants::create(&control_plane, tenants::UNDER_TEST);
+        }
         let address = broker.addresses()[0];
         Self {
             broker: Some(broker),
@@ -146,6 +152,7 @@ impl TestBroker {
     pub(crate) fn reconfigure(&self, configure: impl FnOnce(&mut BrokerConfig)) {
         let mut config = Self::default_config();
         configure(&mut config);
+        tenants::move_listeners(&mut config);
         let errors = self.broker().configurator().apply(&config);
         assert!(errors.is_empty(), "{errors:?}");
     }

@@ -11,7 +11,7 @@ use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 use ring::pbkdf2;
 
-use super::{LocalControlPlane, TestBroker};
+use super::{LocalControlPlane, TestBroker, tenants};
 
 /// User names and passwords.
 pub(crate) const USERS: [(&str, &str); 2] = [("alice", "pencil"), ("bob", "rubber")];
@@ -72,7 +72,7 @@ impl Users {
     /// Adds or replaces a user.
     pub(crate) fn set(&self, name: &str, password: PasswordHash) {
         self.edit(Edit::AddUser {
-            name: UserName::new(name).unwrap(),
+            name: UserName::in_tenant(tenants::under_test(), name).unwrap(),
             password,
             is_superuser: false,
             replace: true,
@@ -80,7 +80,7 @@ impl Users {
     }
 
     pub(crate) fn remove(&self, name: &str) {
-        let name = UserName::new(name).unwrap();
+        let name = UserName::in_tenant(tenants::under_test(), name).unwrap();
         self.edit(Edit::RemoveUser { name });
     }
 

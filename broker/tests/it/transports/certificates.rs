@@ -6,6 +6,8 @@ use std::net::{Shutdown, SocketAddr};
 
 use quinn::TransportConfig;
 use quorate_conf::{AuthMethod, CertificateName, ListenerTls, TlsVersion, Verify};
+use quorate_model::access::command::Edit;
+use quorate_model::access::{TenantEdit, TenantSettings, TenantState};
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
@@ -15,7 +17,7 @@ use rustls::version::{TLS12, TLS13};
 use crate::support::users::{Users, connect_as};
 use crate::support::{
     Client, Connector, QuicClient, TestBroker, TestCa, connect, message, quic_listener,
-    server_config, stream_listener, wait_until, websocket_config, wrap_tls,
+    server_config, stream_listener, tenants, wait_until, websocket_config, wrap_tls,
 };
 
 fn tls_broker(tls: ListenerTls) -> TestBroker {
@@ -214,6 +216,51 @@ fn listener_can_demand_both_certificate_and_password() {
     ] {
         let code = try_connect(&certified(&ca, "alice"), broker.address, &connect);
         assert_eq!(code, reason.byte());
+    }
+}
+
+#[test]
+fn certificate_enters_the_tenant_of_its_ca_on_every_transport() {
+    if !tenants::under_test().is_default() {
+        return;
+    }
+    let ca = TestCa::generate();
+    let config = ListenerTls {
+        require_tenant_ca: true,
+        ..requiring_certificates(&ca)
+    };
+    let broker = TestBroker::with_listeners(vec![
+        stream_listener(Some(config.clone()), None),
+        quic_listener(config),
+    ]);
+    let [tls, quic] = [0, 1].map(|index: usize| broker.broker().addresses()[index]);
+    let sensor = certified(&ca, "sensor");
+    let connect = Connect::new(Version::V5, "id");
+    let tenant = tenants::create(&broker.control_plane, "acme");
+    let code = try_connect(&sensor, tls, &connect);
+    assert_eq!(code, ReasonCode::NotAuthorized.byte());
+
+    let pem = fs::read_to_string(ca.file_path("ca.pem")).unwrap();
+    let update = TenantEdit::Update {
+        id: tenant,
+        expected: TenantSettings::default(),
+        settings: TenantSettings {
+            authorities: quorate_broker::authority_key_hashes(&pem).unwrap(),
+            ..TenantSettings::default()
+        },
+    };
+    tenants::edit(&broker.control_plane, Edit::Tenant(Box::new(update)));
+    let identity = Some(ca.issue_client_identity("sensor"));
+    let quic_config = ca.client_config_with(&[&TLS13], identity, &["mqtt"]);
+    let over_quic = QuicClient::open(quic, &quic_config, TransportConfig::default()).unwrap();
+    let clients = [sensor.client(tls, "tls"), over_quic.connect(&connect)];
+    let suspend = TenantEdit::SetState {
+        id: tenant,
+        state: TenantState::Suspended,
+    };
+    tenants::edit(&broker.control_plane, Edit::Tenant(Box::new(suspend)));
+    for mut client in clients {
+        client.expect_disconnect(ReasonCode::NotAuthorized);
     }
 }
 

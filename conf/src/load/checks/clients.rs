@@ -125,12 +125,17 @@ fn check_listener(config: &Config, listener: &Listener, findings: &mut Findings<
         findings.reject(&format!("{section}.alpn"), "QUIC requires ALPN", hint);
     }
     if let Some(tls) = &listener.tls
-        && tls.crl.is_some()
         && tls.verify == Verify::None
     {
-        let key = format!("{section}.crl");
-        let hint = format!("set {section}.client_ca, and do not set verify to none");
-        findings.reject(&key, "the listener verifies no client certificates", &hint);
+        let dependent = [
+            ("crl", tls.crl.is_some()),
+            ("require_tenant_ca", tls.require_tenant_ca),
+        ];
+        for (name, _) in dependent.into_iter().filter(|(_, is_set)| *is_set) {
+            let key = format!("{section}.{name}");
+            let hint = format!("set {section}.client_ca, and do not set verify to none");
+            findings.reject(&key, "the listener verifies no client certificates", &hint);
+        }
     }
     let packet_size = config.mqtt.max_packet_size;
     if let Some(websocket) = &listener.websocket
@@ -171,7 +176,8 @@ fn check_authentication(config: &Config, findings: &mut Findings<'_>) {
     findings.require_both_or_neither("auth.http.cert", "auth.http.key");
     // A partly configured section enables no authenticator, so clients might connect
     // unauthenticated although the operator expects them to be checked.
-    let has_jwt_settings = jwt.issuer.is_some() || jwt.audience.is_some() || !jwt.claims.is_empty();
+    let has_claims = !jwt.claims.is_empty() || jwt.tenant_claim.is_some();
+    let has_jwt_settings = jwt.issuer.is_some() || jwt.audience.is_some() || has_claims;
     if !jwt.is_enabled() && (has_jwt_settings || jwt.ca.is_some() || jwt.cert.is_some()) {
         let problem = Problem::new("there is no key to verify tokens with").for_key("auth.jwt");
         findings.errors.push(problem.with_hint(JWT_KEY_HINT));

@@ -29,6 +29,8 @@ pub struct Context<'c, 'a> {
     pub aliases: Option<&'c Aliases>,
     /// Maps the index of an element to the value of `id` in `DO` and `INCASE`.
     pub element_id: Option<&'c dyn Fn(u32) -> String>,
+    /// The value of the field `tenant`. `*` includes that only if the input has it too.
+    pub tenant: Option<&'c str>,
 }
 
 /// The arguments and context of one function call.

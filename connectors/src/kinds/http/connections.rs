@@ -122,14 +122,14 @@ impl Drop for Reservation<'_> {
 #[cfg(test)]
 mod tests {
     use futures::future::join_all;
-    use quorate_outbound::{Proxies, TlsOptions};
+    use quorate_outbound::{Proxies, Reach, TlsOptions};
     use tokio::net::TcpListener;
 
     use super::*;
 
     fn connections(url: &str, sockets: &Sockets) -> Connections {
         let tls = TlsOptions::default();
-        let client = HttpClient::new(&url.parse().unwrap(), &tls, &Proxies::none());
+        let client = HttpClient::new(&url.parse().unwrap(), &tls, &Proxies::none(), Reach::Any);
         Connections::new(client.unwrap(), sockets.clone())
     }
 

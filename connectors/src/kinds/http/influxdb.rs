@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use quorate_rules::{Escape, Rule, Template, Value};
+use quorate_rules::{Escape, Rule, TENANT_FIELD, Template, Value};
 
 use crate::contract::{Delivery, Outcome};
 use crate::settings::{InvalidSetting, OptionSpec, Settings};
@@ -44,9 +44,21 @@ impl LineProtocol {
             ));
         }
         let measurement = settings.template(MEASUREMENT, Escape::None)?;
+        let measurement = measurement.ok_or_else(|| MEASUREMENT.invalid("give its name"))?;
+        let tags = columns(settings, TAGS)?;
+        let mut selected = settings.rule.iter().flat_map(Rule::columns);
+        let has_tenant_tag = selected.any(|column| {
+            column.field.as_deref() == Some(TENANT_FIELD) && tags.contains(&column.name)
+        });
+        if settings.spans_tenants && !has_tenant_tag && !measurement.uses(TENANT_FIELD) {
+            return Err(TAGS.invalid(
+                "the points of different tenants would replace each other; select `tenant` in the \
+                 rule and make it a tag, or use ${tenant} in the measurement",
+            ));
+        }
         Ok(Self {
-            measurement: measurement.ok_or_else(|| MEASUREMENT.invalid("give its name"))?,
-            tags: columns(settings, TAGS)?,
+            measurement,
+            tags,
             integers: columns(settings, INTEGERS)?,
         })
     }

@@ -170,11 +170,12 @@ fn client(settings: &Settings) -> Result<HttpClient, InvalidSetting> {
     let url = url.parse::<Uri>().map_err(InvalidSetting::new)?;
     settings.check_tls_scheme("https")?;
     let tls = settings.tls_options()?;
-    let client =
-        HttpClient::new(&url, &tls, &Proxies::from_env()).map_err(|error| match error {
-            HttpError::InvalidTls(error) => InvalidSetting::from(error),
-            error => InvalidSetting::new(error),
-        })?;
+    let reach = settings.context.tenancy.reach();
+    let client = HttpClient::new(&url, &tls, &Proxies::from_env(), reach);
+    let client = client.map_err(|error| match error {
+        HttpError::InvalidTls(error) => InvalidSetting::from(error),
+        error => InvalidSetting::new(error),
+    })?;
     // This must end before the worker's timeout, which would put the message under suspicion.
     Ok(client.with_connect_timeout(settings.duration(TIMEOUT)? / 2))
 }

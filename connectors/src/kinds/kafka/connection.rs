@@ -33,11 +33,14 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) fn new(settings: &Settings) -> Result<Self, InvalidSetting> {
+        // The `rdkafka` crate offers no way to set librdkafka's callback for connecting.
+        let allowed = settings.context.tenancy.check_unlimited("Kafka");
+        allowed.map_err(InvalidSetting::new)?;
         let mut connection = Self {
             properties: vec![("bootstrap.servers", bootstrap_servers(settings))],
             tokens: None,
             sockets: settings.context.sockets.clone(),
-            connector: settings.context.name.clone(),
+            connector: settings.context.full_name(),
         };
         let has_tls = settings.tls("kafkas")?.is_some();
         let has_sasl = settings.get(USERNAME).is_some();

@@ -9,6 +9,7 @@ use super::{Headers, history_of, invalid_topic, is_valid_name, loop_guard};
 use crate::contract::{Delivery, MESSAGE_ID, Outcome};
 use crate::loop_guard::LoopGuard;
 use crate::settings::{Input, InvalidSetting, OptionSpec, Settings};
+use crate::tenancy::TENANT_PROPERTY;
 
 pub(super) const TOPIC: OptionSpec = OptionSpec::new(
     "topic_template",
@@ -29,12 +30,16 @@ pub(super) const HEADER: OptionSpec =
         .input(Input::List)
         .shaping();
 
+/// In a compacted topic, equal keys of two tenants would replace each other.
+const KEY_WITH_TENANT: &str = "${tenant}:${clientid}";
+
 pub(super) struct Encoder {
     topic: Template,
     key: Template,
     value: Option<Template>,
     headers: Vec<(String, Template)>,
     guard: Option<LoopGuard>,
+    spans_tenants: bool,
 }
 
 pub(super) struct Record {
@@ -57,9 +62,14 @@ impl Encoder {
             let template = settings.parse_template(HEADER, value, Escape::None)?;
             headers.push((name.to_owned(), template));
         }
+        let mut key = settings.text(KEY);
+        if settings.spans_tenants && Some(key) == KEY.default {
+            key = KEY_WITH_TENANT;
+        }
         Ok(Self {
             topic,
-            key: settings.parse_template(KEY, settings.text(KEY), Escape::None)?,
+            spans_tenants: settings.spans_tenants,
+            key: settings.parse_template(KEY, key, Escape::None)?,
             value: settings.template(BODY, Escape::Body)?,
             headers,
             guard: loop_guard(settings)?,
@@ -87,6 +97,9 @@ impl Encoder {
         let mut headers = self.property_headers(delivery, topic)?;
         headers.insert(MESSAGE_ID.into(), delivery.id().as_bytes().to_vec());
         headers.insert("mqtt-topic".into(), message.topic.as_bytes().to_vec());
+        if self.spans_tenants {
+            headers.insert(TENANT_PROPERTY.into(), message.tenant.as_bytes().to_vec());
+        }
         for (name, template) in &self.headers {
             headers.insert(name.clone(), delivery.render(template)?);
         }
@@ -114,7 +127,8 @@ impl Encoder {
         }
         if let Some(guard) = &self.guard {
             let author = message.record.author;
-            let marks = guard.outbound(history_of(&headers), author, message.topic, topic)?;
+            let history = history_of(&headers);
+            let marks = guard.outbound(history, author, message.stored_topic, topic)?;
             for (name, value) in marks {
                 headers.insert(name.to_owned(), value.into_bytes());
             }

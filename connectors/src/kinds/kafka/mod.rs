@@ -133,7 +133,7 @@ fn open_source(settings: &Settings, position: String) -> OpenedSource<'_> {
     let group = match settings.get(GROUP) {
         Some(group) if is_valid_name(group) => group.to_owned(),
         Some(_) => return Err(GROUP.invalid("expected letters, digits, `.`, `_` and `-`")),
-        None => format!("quorate-{}", settings.context.name),
+        None => default_group(&settings.context),
     };
     let starts = [("latest", Start::Latest), ("earliest", Start::Earliest)];
     let mut start = settings.choice(START, &starts)?;
@@ -153,6 +153,15 @@ fn open_source(settings: &Settings, position: String) -> OpenedSource<'_> {
         position,
         start,
     }))
+}
+
+fn default_group(context: &Context) -> String {
+    let tenant = context.tenancy.id;
+    if tenant.is_default() {
+        return format!("quorate-{}", context.name);
+    }
+    // With the tenant's name, which may contain any separator, two groups could be equal.
+    format!("quorate.{}.{}", tenant.get(), context.name)
 }
 
 fn loop_guard(settings: &Settings) -> Result<Option<LoopGuard>, InvalidSetting> {

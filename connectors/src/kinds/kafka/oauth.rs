@@ -67,7 +67,8 @@ impl TokenEndpoint {
             trust: ca.map_or(Trust::SystemRoots, Trust::Ca),
             identity: None,
         };
-        let client = match HttpClient::new(&url, &tls, &Proxies::from_env()) {
+        let reach = settings.context.tenancy.reach();
+        let client = match HttpClient::new(&url, &tls, &Proxies::from_env(), reach) {
             Ok(client) => client,
             Err(HttpError::InvalidTls(error)) => return Err(CA.invalid(error)),
             Err(error) => return Err(URL.invalid(error)),

@@ -19,6 +19,7 @@ use quorate_model::topic::name::TopicName;
 use quorate_mqtt::codec::UserProperties;
 use quorate_mqtt::packet::{CLUSTER_PROPERTY, Connect};
 use quorate_mqtt::version::Version;
+use quorate_outbound::Reach;
 
 use self::sink::open_sink;
 use self::source::open_source;
@@ -108,17 +109,21 @@ const MAX_SOURCE_BATCH: u16 = 1_024;
 #[derive(Clone)]
 struct Dialer {
     endpoint: Endpoint,
+    reach: Reach,
     version: Version,
     client_id: String,
     username: Option<String>,
     password: Option<String>,
-    /// Of this cluster.
+    /// Of this cluster and the connector's tenant.
     cluster_id: String,
 }
 
 impl Dialer {
     /// Without an expiry interval, any existing session is discarded.
     async fn connect(&self, session_expiry_s: Option<u32>) -> Result<Connection, Error> {
+        let endpoint = &self.endpoint;
+        let addresses = self.reach.resolve(&endpoint.host, endpoint.port).await;
+        let addresses = addresses.map_err(|error| Error::Connect(endpoint.to_string(), error))?;
         let mut buffer = Vec::new();
         let cluster_id = (CLUSTER_PROPERTY, self.cluster_id.as_str());
         let connect = Connect {
@@ -131,7 +136,7 @@ impl Dialer {
             user_properties: UserProperties::build([cluster_id], &mut buffer),
             ..Connect::new(self.version, &self.client_id)
         };
-        Connection::open(&self.endpoint, connect).await
+        Connection::open_at(endpoint, &addresses, connect).await
     }
 }
 
@@ -163,6 +168,7 @@ impl<'a> Bridge<'a> {
         let derived_id = derived_client_id(&settings.context);
         let dialer = Dialer {
             endpoint: settings.endpoint(1883, ("mqtts", 8883))?,
+            reach: settings.context.tenancy.reach(),
             client_id: settings.get(CLIENT_ID).map_or(derived_id, |id| {
                 format!("{id}{}", settings.context.share.suffix())
             }),
@@ -170,7 +176,7 @@ impl<'a> Bridge<'a> {
                 .choice(PROTOCOL, &[("5", Version::V5), ("3.1.1", Version::V3_1_1)])?,
             username: settings.get(USERNAME).map(str::to_owned),
             password: settings.get(PASSWORD).map(str::to_owned),
-            cluster_id: settings.context.cluster_id.clone(),
+            cluster_id: settings.context.broker_id(),
         };
         Ok(Self {
             settings,

@@ -1,7 +1,6 @@
 //! The sink that publishes into its own cluster, as the user `sink:NAME`. It encodes like a bridge,
 //! and publishes like a source.
 
-use quorate_model::access::UserName;
 use quorate_model::retained::QoS;
 
 use super::link::{Outgoing, seconds_until};
@@ -54,7 +53,7 @@ fn open(settings: &Settings) -> OpenedSink<'_> {
     Ok(Box::new(RepublishSink {
         settings,
         shapes: settings.per_edition(Shape::new)?,
-        guard: LoopGuard::new(context, REPUBLISH_URL, Some(&context.cluster_id), None),
+        guard: LoopGuard::new(context, REPUBLISH_URL, Some(&context.broker_id()), None),
         keeps_retain: keeps_retain(settings)?,
     }))
 }
@@ -74,8 +73,7 @@ impl Sink for RepublishSink<'_> {
             let Some(broker) = &context.broker else {
                 return Err(Unavailable::new("this node has no broker").into());
             };
-            let principal = format!("{}{}", UserName::SINK_PREFIX, context.name);
-            let mut publisher = Publisher::new(&**broker, principal);
+            let mut publisher = Publisher::new(&**broker, context.sink_principal());
             let encoded = encode_all(request, |delivery| self.encode(delivery));
             let messages: Vec<&Incoming> = encoded.iter().map(|(_, message)| message).collect();
             let mut done = 0;

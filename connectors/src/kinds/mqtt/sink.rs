@@ -7,7 +7,7 @@ use quorate_client::MAX_BRIDGE_PENDING;
 use quorate_model::text::has_discouraged_characters;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::codec::{parse_properties, write_properties};
-use quorate_rules::{Escape, Template};
+use quorate_rules::{Escape, TENANT_FIELD, Template};
 
 use super::link::{Link, MAX_REQUESTS, Outgoing, Peer, stopped};
 use super::{
@@ -21,6 +21,7 @@ use crate::contract::{
 use crate::loop_guard::LoopGuard;
 use crate::message_id::{ORIGIN, ORIGIN_SINCE_VERSION};
 use crate::settings::{InvalidSetting, PerEdition, Settings};
+use crate::tenancy::TENANT_PROPERTY;
 
 /// A part of the largest window, so that the link stays busy while a request is being replaced.
 const MAX_REQUEST_MESSAGES: usize = MAX_BRIDGE_PENDING / 4;
@@ -41,6 +42,7 @@ pub(super) struct Shape<'a> {
     local_prefix: &'a str,
     remote_prefix: &'a str,
     reshapes: bool,
+    spans_tenants: bool,
 }
 
 /// What the encoding depends on, besides the edition.
@@ -69,6 +71,11 @@ pub(super) fn open_sink(settings: &Settings) -> OpenedSink<'_> {
     let mut bridge = Bridge::new(settings)?;
     bridge.keeps_retain = keeps_retain(settings)?;
     let shapes = settings.per_edition(Shape::new)?;
+    if !bridge.dialer.version.is_v5() && shapes[settings.current_edition()].hides_tenant() {
+        return Err(TOPIC.invalid(
+            "MQTT 3.1.1 has no properties that could tell the tenants apart; add ${tenant}",
+        ));
+    }
     Ok(Box::new(MqttSink {
         bridge,
         shapes,
@@ -183,7 +190,15 @@ impl<'a> Shape<'a> {
             local_prefix: edition.text(LOCAL_PREFIX),
             remote_prefix: edition.text(REMOTE_PREFIX),
             reshapes: edition.reshapes(),
+            spans_tenants: edition.spans_tenants,
         })
+    }
+
+    /// Whether only a user property would tell the tenants of its messages apart.
+    fn hides_tenant(&self) -> bool {
+        let mut topic = self.topic.iter();
+        let keeps_payload = self.body.is_none() && !self.reshapes;
+        self.spans_tenants && keeps_payload && topic.any(|topic| !topic.uses(TENANT_FIELD))
     }
 
     pub(super) fn encode(
@@ -197,9 +212,13 @@ impl<'a> Shape<'a> {
         let mut properties =
             parse_properties(message.record.properties, &mut parsed).unwrap_or_default();
         let mut added = vec![(MESSAGE_ID, delivery.id().into_owned())];
+        if self.spans_tenants {
+            added.push((TENANT_PROPERTY, message.tenant.to_string()));
+        }
         if let Some(guard) = destination.guard {
             let history = history_of(properties.user_properties);
-            added.extend(guard.outbound(history, message.record.author, message.topic, &topic)?);
+            let author = message.record.author;
+            added.extend(guard.outbound(history, author, message.stored_topic, &topic)?);
         }
         let payload = match &self.body {
             Some(template) => delivery.render(template)?,
@@ -235,7 +254,13 @@ impl<'a> Shape<'a> {
             .map(|template| delivery.render_text(template))
             .transpose()?;
         let topic = rendered.as_deref().unwrap_or(delivery.message.topic);
-        let topic = replace_prefix(topic, self.local_prefix, self.remote_prefix);
+        let topic = if self.spans_tenants && template.is_none() {
+            // Otherwise, one tenant's retained message would replace another's.
+            let prefix = format!("{}{}/", self.remote_prefix, delivery.message.tenant);
+            replace_prefix(topic, self.local_prefix, &prefix)
+        } else {
+            replace_prefix(topic, self.local_prefix, self.remote_prefix)
+        };
         // Some brokers disconnect without a reason for a control character.
         if TopicName::new(topic.as_str()).is_err() || has_discouraged_characters(&topic) {
             return Err(Outcome::Invalid(format!("invalid MQTT topic {topic:?}")));

@@ -59,7 +59,7 @@ pub(super) fn open_source(settings: &Settings, position: String) -> OpenedSource
         let mut subscribed: Vec<String> = serde_json::from_str(&position).unwrap_or_default();
         if !connection.is_session_present() && !subscribed.is_empty() {
             tracing::warn!(
-                source = settings.context.name,
+                source = settings.context.full_name(),
                 "the other broker has lost a source's session, and any messages in it"
             );
             subscribed.clear();

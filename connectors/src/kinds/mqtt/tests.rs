@@ -30,6 +30,7 @@ async fn link(version: Version, mut script: impl FnMut(u8) -> Response + Send + 
             port: listener.local_addr().unwrap().port(),
             tls: None,
         },
+        reach: Reach::Any,
         version,
         client_id: "bridge".into(),
         username: None,

@@ -2,7 +2,7 @@
 //! table. They contain only names that the server has quoted itself.
 
 use quorate_model::session::event::{CONNECTED_PATTERN, DISCONNECTED_PATTERN};
-use quorate_rules::Rule;
+use quorate_rules::{Rule, TENANT_FIELD};
 use serde::Deserialize;
 
 use super::errors::{INPUT_CODES, NO_PRIVILEGE, ROW_CLASSES};
@@ -28,6 +28,9 @@ pub(super) const UPSERT_VERSION: OptionSpec = OptionSpec::new(
 /// A table that the sink can create. Its columns are named after the fields that fill them.
 struct Layout {
     name: &'static str,
+    /// For a sink over all tenants, whose table also has the column `tenant`.
+    spanning_name: &'static str,
+    /// Has no constraint for `upsert_key`.
     definition: &'static str,
     /// An existing table without these would lose the essence of the messages.
     required: &'static [&'static str],
@@ -37,6 +40,7 @@ struct Layout {
 
 const MESSAGES: Layout = Layout {
     name: "mqtt_messages",
+    spanning_name: "mqtt_messages_by_tenant",
     definition: "id text COLLATE \"C\" PRIMARY KEY, publish_received_at timestamptz NOT NULL, \
                  topic text NOT NULL, clientid text, username text, qos smallint NOT NULL, \
                  payload text NOT NULL, payload_encoding text NOT NULL, flags jsonb NOT NULL, \
@@ -48,7 +52,8 @@ const MESSAGES: Layout = Layout {
 
 const CLIENTS: Layout = Layout {
     name: "mqtt_clients",
-    definition: "clientid text PRIMARY KEY, connected boolean NOT NULL, username text, node text, \
+    spanning_name: "mqtt_clients_by_tenant",
+    definition: "clientid text NOT NULL, connected boolean NOT NULL, username text, node text, \
                  peerhost inet, connected_at timestamptz, disconnected_at timestamptz, \
                  reason text, epoch bigint NOT NULL, version bigint NOT NULL",
     required: &["clientid", "connected", "version"],
@@ -58,6 +63,7 @@ const CLIENTS: Layout = Layout {
 
 const METRICS: Layout = Layout {
     name: "sparkplug_metrics",
+    spanning_name: "sparkplug_metrics_by_tenant",
     definition: "id text COLLATE \"C\" PRIMARY KEY, time timestamptz NOT NULL, \
                  group_id text NOT NULL, node_id text NOT NULL, device_id text, \
                  message_type text NOT NULL, name text, alias numeric(20), type text, value text, \
@@ -107,7 +113,7 @@ pub(super) struct TableSpec<'a> {
     settings: &'a Settings,
     layout: &'static Layout,
     pub(super) name: &'a str,
-    upsert_key: Option<&'a str>,
+    upsert_key: Option<String>,
     upsert_version: Option<&'a str>,
 }
 
@@ -148,17 +154,33 @@ pub(super) enum Conflict {
     },
 }
 
+impl Layout {
+    fn key(&self, settings: &Settings) -> Option<String> {
+        let key = self.upsert_key?;
+        if settings.spans_tenants {
+            return Some(format!("{TENANT_FIELD},{key}"));
+        }
+        Some(key.to_owned())
+    }
+}
+
 impl<'a> TableSpec<'a> {
     pub(super) fn new(settings: &'a Settings) -> Result<Self, InvalidSetting> {
         if settings.get(UPSERT_VERSION).is_some() && settings.get(UPSERT_KEY).is_none() {
             return Err(UPSERT_VERSION.invalid("it needs `upsert_key`"));
         }
         let layout = default_layout(settings);
+        let default_name = if settings.spans_tenants {
+            layout.spanning_name
+        } else {
+            layout.name
+        };
+        let given_key = settings.get(UPSERT_KEY).map(str::to_owned);
         Ok(Self {
             settings,
             layout,
-            name: settings.get(TABLE).unwrap_or(layout.name),
-            upsert_key: settings.get(UPSERT_KEY).or(layout.upsert_key),
+            name: settings.get(TABLE).unwrap_or(default_name),
+            upsert_key: given_key.or_else(|| layout.key(settings)),
             upsert_version: settings.get(UPSERT_VERSION).or(layout.upsert_version),
         })
     }
@@ -175,7 +197,13 @@ impl<'a> TableSpec<'a> {
             return None;
         }
         let table = &description.table;
-        let definition = self.layout.definition;
+        let mut definition = self.layout.definition.to_owned();
+        if self.settings.spans_tenants {
+            definition = format!("{TENANT_FIELD} text NOT NULL, {definition}");
+        }
+        if let Some(key) = self.layout.key(self.settings) {
+            definition = format!("{definition}, PRIMARY KEY ({key})");
+        }
         Some(format!("CREATE TABLE IF NOT EXISTS {table} ({definition})"))
     }
 
@@ -221,6 +249,7 @@ impl<'a> TableSpec<'a> {
                 None if selects_all && settings.input_fields().contains(&name) => {
                     (name, Some(name))
                 }
+                None if name == TENANT_FIELD && settings.adds_tenant() => (name, Some(name)),
                 None => continue,
             };
             columns.push(Column {
@@ -237,8 +266,12 @@ impl<'a> TableSpec<'a> {
     fn check_columns(&self, table: &str, columns: &[Column]) -> Result<(), String> {
         let selected = self.settings.rule.iter().flat_map(Rule::columns);
         let mut required: Vec<&str> = selected.map(|column| column.name.as_str()).collect();
+        let has_default_output = required.is_empty() || self.settings.adds_tenant();
         if required.is_empty() {
             required.extend(self.layout.required);
+        }
+        if has_default_output && self.settings.spans_tenants {
+            required.push(TENANT_FIELD);
         }
         for field in required {
             if !columns.iter().any(|column| column.field == field) {
@@ -257,9 +290,17 @@ impl<'a> TableSpec<'a> {
             let index = columns.iter().position(|column| column.name == name.trim());
             index.ok_or_else(|| format!("the sink fills no column `{name}` of {table}"))
         };
-        if let Some(key) = self.upsert_key {
+        if let Some(key) = &self.upsert_key {
+            let key: Vec<usize> = key.split(',').map(find).collect::<Result<_, _>>()?;
+            let has_tenant = key.iter().any(|index| columns[*index].holds(TENANT_FIELD));
+            if self.settings.spans_tenants && !has_tenant {
+                return Err(String::from(
+                    "one tenant's row would replace another's; add a column with the field \
+                     `tenant` to `upsert_key`",
+                ));
+            }
             return Ok(Conflict::Replace {
-                key: key.split(',').map(find).collect::<Result<_, _>>()?,
+                key,
                 version: self.upsert_version.map(find).transpose()?,
             });
         }
@@ -397,4 +438,46 @@ fn list(columns: &[Column], format: impl Fn(usize, &Column) -> String) -> String
         .zip(columns)
         .map(|(number, column)| format(number, column));
     items.collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::object::{ConnectorSpec, Options};
+    use quorate_model::topic::filter::TopicFilter;
+
+    use super::*;
+    use crate::settings::Context;
+
+    #[test]
+    fn upsert_over_all_tenants_needs_the_tenant_in_its_key() {
+        let mut topics = Vec::new();
+        for pattern in [CONNECTED_PATTERN, DISCONNECTED_PATTERN] {
+            let filter = TopicFilter::new(pattern).unwrap();
+            topics.extend([filter.for_all_tenants().unwrap(), filter]);
+        }
+        let column = |name: &str| (name.to_owned(), name.to_owned(), String::from("text"));
+        let names = ["tenant", "clientid", "connected", "version"];
+        let description = Description {
+            table: String::from("t"),
+            exists: true,
+            has_row_security: false,
+            columns: names.map(column).to_vec(),
+            unique_keys: Vec::new(),
+        };
+        let insert = |spec: &ConnectorSpec| {
+            let settings = Settings::new(spec, &Options::default(), &topics, Context::offline());
+            let settings = settings.unwrap();
+            let table = TableSpec::new(&settings).unwrap();
+            assert_eq!(table.name, "mqtt_clients_by_tenant");
+            table.plan(&description).map(|plan| plan.insert)
+        };
+        let mut spec = ConnectorSpec {
+            url: String::from("postgres://host/db"),
+            ..ConnectorSpec::default()
+        };
+        let statement = insert(&spec).unwrap();
+        assert!(statement.contains("ON CONFLICT (tenant, clientid)"));
+        spec.options.set(UPSERT_KEY.name, "clientid");
+        assert!(insert(&spec).unwrap_err().contains("`upsert_key`"));
+    }
 }

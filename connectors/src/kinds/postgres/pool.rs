@@ -1,5 +1,6 @@
 //! A sink's connections, within the node's budget of sockets.
 
+use quorate_outbound::Reach;
 use quorate_postgres::{Access, PoolOptions, SslMode};
 
 use super::errors::blame_server;
@@ -22,6 +23,7 @@ pub(super) type Connection = quorate_postgres::Connection<SocketPermit>;
 
 pub(super) struct Pool {
     connections: quorate_postgres::Pool<SocketPermit>,
+    reach: Reach,
     sockets: Sockets,
 }
 
@@ -46,6 +48,7 @@ impl Pool {
         };
         Ok(Self {
             connections: quorate_postgres::Pool::new(&options)?,
+            reach: settings.context.tenancy.reach(),
             sockets: settings.context.sockets.clone(),
         })
     }
@@ -78,7 +81,10 @@ impl Pool {
             let spare = self.sockets.acquire_spare();
             spare.ok_or_else(|| SendError::new(Fault::Overloaded, reason))?
         };
-        self.connections.open(permit).await.map_err(blame_server)
+        let route = self.connections.route_within(&self.reach).await;
+        let route = route.map_err(Unavailable::from)?;
+        let opened = self.connections.open(route, permit).await;
+        opened.map_err(blame_server)
     }
 }
 

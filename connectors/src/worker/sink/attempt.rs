@@ -8,6 +8,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use quorate_model::access::Tenants;
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::Timestamp;
 use quorate_model::message_log::FetchedMessage;
@@ -34,6 +35,7 @@ pub(super) struct Evaluator<'a> {
     settings: &'a Settings,
     births: &'a Births,
     node: &'a str,
+    tenants: Tenants,
     clock: ClockOffset,
     now: Timestamp,
 }
@@ -41,8 +43,13 @@ pub(super) struct Evaluator<'a> {
 impl<'a> Evaluator<'a> {
     pub(super) fn new(reader: SinkReader<'a>) -> Self {
         let mut clock = ClockOffset::default();
-        reader.host.view(&mut |view| clock = view.clock_offset());
+        let mut tenants = None;
+        reader.host.view(&mut |view| {
+            clock = view.clock_offset();
+            tenants = Some(view.policy().tenants().clone());
+        });
         Self {
+            tenants: tenants.unwrap_or_default(),
             settings: reader.settings,
             births: reader.births,
             node: reader.host.node_name(),
@@ -68,7 +75,7 @@ impl<'a> Evaluator<'a> {
         if !has_filter(settings) {
             return None;
         }
-        let message = Message::decode(stored, self.clock)?;
+        let message = Message::decode(stored, self.clock, &self.tenants)?;
         match self.prepare(&message, stored, edition) {
             Ok(deliveries) => deliveries.is_empty().then_some(Outcome::Skipped),
             Err(outcome) => Some(outcome),
@@ -84,18 +91,19 @@ impl<'a> Evaluator<'a> {
     ) -> Result<VecDeque<Delivery<'m>>, Outcome> {
         let to_instant =
             |time: Timestamp| Instant::now() + Duration::from_millis(time.millis_since(self.now));
-        let fields = Arc::new(message.fields(self.node));
+        let settings = self.settings.edition(edition);
+        let fields = Arc::new(message.fields(self.node, settings.spans_tenants));
         let delivery = |element: Option<u32>, selected| Delivery {
             message,
             offset: stored.offset,
             element,
             edition,
+            rule: settings.rule.as_ref(),
             fields: Arc::clone(&fields),
             selected,
             expires: message.record.expires.map(to_instant),
             outcome: OnceLock::new(),
         };
-        let settings = self.settings.edition(edition);
         let Some(rule) = &settings.rule else {
             return Ok(VecDeque::from([delivery(None, None)]));
         };
@@ -105,7 +113,10 @@ impl<'a> Evaluator<'a> {
         }
         let now = self.clock.to_wall(self.now);
         let outputs = message.evaluate(rule, &fields, now, &settings.schemas, aliases.as_deref());
-        let outputs = outputs.map_err(|error| Outcome::Invalid(format!("rule: {error}")))?;
+        let mut outputs = outputs.map_err(|error| Outcome::Invalid(format!("rule: {error}")))?;
+        if settings.adds_tenant() {
+            message.add_tenant(&mut outputs);
+        }
         let deliveries = outputs.into_iter().map(|Output { index, value }| {
             delivery(rule.is_foreach().then_some(index), Some(value))
         });
@@ -352,7 +363,12 @@ pub(super) async fn send(
     }
     let mut decoded = Vec::with_capacity(messages.len());
     for loaded in &*messages {
-        decoded.push(Message::decode(&loaded.stored(), evaluator.clock));
+        let stored = loaded.stored();
+        decoded.push(Message::decode(
+            &stored,
+            evaluator.clock,
+            &evaluator.tenants,
+        ));
     }
     let mut attempt = Attempt {
         evaluator: &evaluator,

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use quorate_model::ids::{ObjectId, Offset, Revision, Timestamp};
 use quorate_model::message_log::{FetchedMessage, MessageBatch, Record};
 use quorate_model::object::{Birth, BirthBatch, BirthHistory, BirthKey};
+use quorate_model::tenant;
 use quorate_rules::sparkplug::{Aliases, Kind, Topic};
 use tokio::task::coop::consume_budget;
 
@@ -108,7 +109,7 @@ impl Births {
 
     /// A birth that is malformed or too large has no metrics, and so still ends its predecessor.
     fn new_birth(&self, message: &FetchedMessage<'_>) -> Option<Birth> {
-        let is_birth = Topic::parse(message.topic)?.kind.is_birth();
+        let is_birth = Topic::parse(tenant::plain(message.topic))?.kind.is_birth();
         if !is_birth || message.topic.len() > Birth::MAX_TOPIC_BYTES || self.is_stored(message) {
             return None;
         }
@@ -179,8 +180,9 @@ impl Births {
     }
 }
 
-/// `None` unless `topic` is one of data.
-fn birth_topic(topic: &str) -> Option<String> {
+/// `None` unless the stored topic is one of data. The birth is in the same tenant.
+fn birth_topic(stored: &str) -> Option<String> {
+    let (prefix, topic) = tenant::split(stored);
     let Topic {
         group,
         kind,
@@ -188,8 +190,8 @@ fn birth_topic(topic: &str) -> Option<String> {
         device,
     } = Topic::parse(topic)?;
     match kind {
-        Kind::NodeData => Some(format!("spBv1.0/{group}/NBIRTH/{node}")),
-        Kind::DeviceData => Some(format!("spBv1.0/{group}/DBIRTH/{node}/{}", device?)),
+        Kind::NodeData => Some(format!("{prefix}spBv1.0/{group}/NBIRTH/{node}")),
+        Kind::DeviceData => Some(format!("{prefix}spBv1.0/{group}/DBIRTH/{node}/{}", device?)),
         _ => None,
     }
 }
@@ -216,6 +218,13 @@ mod tests {
             partition,
         };
         births.cache(key, &history);
+    }
+
+    #[test]
+    fn data_has_the_birth_of_its_own_tenant() {
+        let tenant = tenant::TenantId::new(7);
+        let birth = birth_topic(&tenant.qualify_topic("spBv1.0/g/NDATA/n"));
+        assert_eq!(birth.unwrap(), tenant.qualify_topic("spBv1.0/g/NBIRTH/n"));
     }
 
     #[test]

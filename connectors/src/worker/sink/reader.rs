@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_model::ids::Offset;
+use quorate_model::ids::{Offset, TenantId};
 use quorate_model::message_log::objects::{ObjectTables, SinkBatch};
 use quorate_model::message_log::{FetchedMessage, MessageBatch};
 use quorate_model::object::Object;
@@ -43,6 +43,7 @@ impl<'a> SinkReader<'a> {
             )));
         }
         self.confirm_settings(&read.batch).await?;
+        self.confirm_tenants(&read.batch)?;
         if let Some(store) = self.birth_store(&read.batch)? {
             let id = self.object.id;
             self.births
@@ -60,6 +61,26 @@ impl<'a> SinkReader<'a> {
             self.births.renew(store, self.object.id.object()).await?;
         }
         Ok(retries)
+    }
+
+    /// A tenant that is newer than this node's view must not pass for a deleted one.
+    fn confirm_tenants(self, batch: &MessageBatch) -> Result<(), Unavailable> {
+        let mut editions = self.settings.editions();
+        if !editions.any(|edition| edition.spans_tenants) {
+            return Ok(());
+        }
+        let mut knows_all = false;
+        self.host.view(&mut |view| {
+            let tenants = view.policy().tenants();
+            knows_all = batch.messages().all(|message| {
+                let name = tenants.name_of(TenantId::of(message.topic));
+                name.is_some() || message.view_revision <= view.revision()
+            });
+        });
+        if !knows_all {
+            return Err(Unavailable::new("this node has yet to learn of a tenant"));
+        }
+        Ok(())
     }
 
     /// `None` if the messages need no births.

@@ -18,7 +18,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::{Births, SinkReader};
 use crate::contract::{Attempt, Delivery, Fault, Limits, Order, SendError, Sending, Sink};
 use crate::settings::{Context, MAX_RATE, Settings, Share};
-use crate::sockets::Sockets;
 use crate::worker::fixture::{MemoryHost, Shard};
 use crate::worker::retry::{Retrier, State, Status};
 use crate::worker::sink_log::SinkLog;
@@ -202,7 +201,7 @@ impl Rig {
         if let Some(max_rate) = self.setup.max_rate {
             spec.options.set(MAX_RATE.name, max_rate);
         }
-        let mut context = Context::for_connection_test(Sockets::new(0));
+        let mut context = Context::offline();
         context.share.is_closed = self.setup.is_closed;
         let stop = context.stop.clone();
         let log = SinkLog::new(self.host.clone());

@@ -12,6 +12,7 @@ use quorate_model::message_log::objects::{
 use quorate_model::message_log::{Author, FetchedMessage, Record};
 use quorate_model::object::Options;
 use quorate_model::stable_hash::stable_hash;
+use quorate_model::tenant::{TenantId, plain};
 use quorate_model::topic::name::TopicName;
 use tokio::time::{Instant, sleep};
 
@@ -92,7 +93,7 @@ impl DeadLetters<'_> {
         let hash = stable_hash(stable_hash(0, &message.properties), &message.payload);
         let partial = self.partial.filter(|(other, _)| *other == hash);
         let stored = partial.map_or(0, |(_, parts)| parts);
-        let client_id = client_id(message);
+        let client_id = client_id(self.context.tenancy.id, message);
         let mut parts = 0;
         for (field, bytes) in fields {
             let count = bytes.len().div_ceil(PART_BYTES);
@@ -119,7 +120,9 @@ impl DeadLetters<'_> {
 
     fn encode(&self, message: &IncomingMessage, reason: &str) -> DeadLetter {
         let principal = self.context.source_principal();
-        let client_id = client_id(message);
+        let tenant = self.context.tenancy.id;
+        let client_id = client_id(tenant, message);
+        let client_id = client_id.as_deref().map(|plain| tenant.qualify(plain));
         let now = self.host.cluster_time();
         let expiry_ms = message.expiry_s.map(|seconds| u64::from(seconds) * 1_000);
         let record = Record {
@@ -135,14 +138,12 @@ impl DeadLetters<'_> {
             properties: &message.properties,
             payload: &message.payload,
         };
-        let is_valid = TopicName::new(message.topic.as_str()).is_ok();
-        let topic = if is_valid {
-            &message.topic
-        } else {
-            UNPUBLISHABLE
+        let topic = match TopicName::in_tenant(tenant, &message.topic) {
+            Ok(topic) => topic.to_string(),
+            Err(_) => tenant.qualify_topic(UNPUBLISHABLE).into_owned(),
         };
         DeadLetter {
-            topic: topic.to_owned(),
+            topic,
             record: record.to_bytes(),
             reason: stored_reason(reason),
         }
@@ -233,10 +234,11 @@ impl DeadLetters<'_> {
 }
 
 /// Stands for the message's publisher on the server, so that the largest pays for a full source.
-fn client_id(message: &IncomingMessage) -> Option<String> {
+fn client_id(tenant: TenantId, message: &IncomingMessage) -> Option<String> {
     let mut names = message.key.iter().chain([&message.topic]);
     let name = names.find(|name| !name.is_empty())?;
-    Some(sanitize(name, &Options::default(), MAX_CLIENT_ID_BYTES))
+    let max_bytes = MAX_CLIENT_ID_BYTES - tenant.qualify("").len();
+    Some(sanitize(name, &Options::default(), max_bytes))
 }
 
 /// A reason quotes only the message, and no response that could contain a secret.
@@ -250,7 +252,7 @@ fn decode(stored: &FetchedMessage<'_>, row: Option<&Pending>, now: Timestamp) ->
         .expires
         .map(|time| time.millis_since(now).div_ceil(1_000));
     let message = IncomingMessage {
-        topic: stored.topic.to_owned(),
+        topic: plain(stored.topic).to_owned(),
         key: None,
         payload: record.payload.to_vec(),
         qos: record.qos,
@@ -258,7 +260,7 @@ fn decode(stored: &FetchedMessage<'_>, row: Option<&Pending>, now: Timestamp) ->
         properties: record.properties.to_vec(),
         expiry_s: remaining_s.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX)),
     };
-    let reason = if stored.topic == UNPUBLISHABLE {
+    let reason = if message.topic == UNPUBLISHABLE {
         row?.last_failure.as_ref()?.to_string()
     } else if remaining_s == Some(0) {
         Failure::Expired.to_string()

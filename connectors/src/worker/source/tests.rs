@@ -24,7 +24,7 @@ use crate::contract::{
 };
 use crate::local_broker::LocalBroker;
 use crate::settings::{Context, SKIP_REJECTED, Settings};
-use crate::sockets::Sockets;
+use crate::tenancy::Tenancy;
 use crate::worker::host::Host;
 use crate::worker::retry::Retrier;
 use crate::worker::sink_log::SinkLog;
@@ -185,8 +185,17 @@ impl Source for Connection {
     }
 }
 
-/// Runs a worker for ten seconds of paused time, and then stops it.
 async fn run_source(server: Server, node: Node, skips_rejected: bool) -> Arc<Node> {
+    run_source_in(Tenancy::of_default(), server, node, skips_rejected).await
+}
+
+/// Runs a worker for ten seconds of paused time, and then stops it.
+async fn run_source_in(
+    tenancy: Tenancy,
+    server: Server,
+    node: Node,
+    skips_rejected: bool,
+) -> Arc<Node> {
     let host = Arc::new(node);
     let mut spec = ConnectorSpec {
         url: String::from("memory://server"),
@@ -195,7 +204,8 @@ async fn run_source(server: Server, node: Node, skips_rejected: bool) -> Arc<Nod
     if skips_rejected {
         spec.options.set(SKIP_REJECTED.name, "true");
     }
-    let context = Context::for_connection_test(Sockets::new(0));
+    let mut context = Context::offline();
+    context.tenancy = tenancy;
     let stop = context.stop.clone();
     let settings = Settings::new(&spec, &Options::default(), &[], context).unwrap();
     let mut retrier = Retrier::new(host.clone(), String::new(), Arc::default(), stop.clone());
@@ -238,6 +248,21 @@ async fn rejected_messages_are_stored_together_and_the_others_published() {
     let [batch] = host.dead_letters.lock().clone().try_into().unwrap();
     let stored: Vec<_> = batch.iter().map(|letter| &letter.topic).collect();
     assert_eq!(stored, ["b", "$SYS/unpublishable"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn source_publishes_only_within_its_tenant() {
+    let topics = &["a", "$\u{1f}/000001/a"];
+    for tenancy in [Tenancy::of_default(), Tenancy::of_acme(&[])] {
+        let tenant = tenancy.id;
+        let server = Server { topics, ..SERVER };
+        let host = run_source_in(tenancy, server, Node::default(), false).await;
+        assert_eq!(host.published.lock().concat(), tenant.qualify_topic("a"));
+        let [letter] = host.dead_letters.lock().concat().try_into().unwrap();
+        assert_eq!(letter.topic, tenant.qualify_topic("$SYS/unpublishable"));
+        let author = Record::decode(&letter.record).unwrap().author;
+        assert_eq!(author.principal.unwrap(), tenant.qualify("source:test"));
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -62,6 +62,7 @@ impl Accounts {
                 let open = || {
                     Ledger::new(
                         object.id,
+                        object.name.tenant(),
                         selection(part),
                         limits::limit(object.id, part, catalog, tables),
                     )

@@ -3,7 +3,9 @@
 use std::net::Ipv4Addr;
 
 use quorate_model::access::AccessStamp;
-use quorate_model::ids::{Incarnation, NodeId, ObjectId, Origin, Revision, Sequence, Timestamp};
+use quorate_model::ids::{
+    Incarnation, NodeId, ObjectId, Origin, Revision, Sequence, TenantId, Timestamp,
+};
 use quorate_model::message_log::objects::ObjectTables;
 use quorate_model::message_log::{
     Addressees, Author, Delay, LoggedForBuf, MessageWriter, Record, ShardCommand, ShardState,
@@ -20,6 +22,7 @@ const QUOTAS: Quotas = Quotas {
     delayed_bytes: 1_000_000,
     ..Quotas::DEFAULT
 };
+const LIMITED: TenantId = TenantId::new(2);
 const FLOODER: Author<'static> = author("fleet", "flooder");
 const SIBLING: Author<'static> = author("fleet", "sibling");
 const STRANGER: Author<'static> = author("backend", "stranger");
@@ -56,7 +59,7 @@ fn status_after(payloads: &[(Author<'_>, usize)]) -> ObjectStatus {
         };
         messages.add(&StoredMessage {
             id: None,
-            topic: "t",
+            topic: &TenantId::of(author.client_id.unwrap()).qualify_topic("t"),
             filters: keys.get(),
             addressees: Addressees::default(),
             body: &record.to_bytes(),
@@ -84,8 +87,9 @@ fn status_after(payloads: &[(Author<'_>, usize)]) -> ObjectStatus {
         loaded.apply_rows(rows);
     }
     let current = ObjectStatus::default();
-    let status = delayed_status(state.objects(), &QUOTAS, &current);
-    assert_eq!(delayed_status(&loaded, &QUOTAS, &current), status);
+    let quota = |tenant: TenantId| (tenant == LIMITED).then_some(400_000);
+    let status = delayed_status(state.objects(), &QUOTAS, quota, &current);
+    assert_eq!(delayed_status(&loaded, &QUOTAS, quota, &current), status);
     status
 }
 
@@ -105,5 +109,30 @@ fn delayed_flood_is_refused_by_client_then_by_principal_and_spares_the_others() 
             |author: Author<'_>| status.refuses_any([author.principal_key(), author.client_key()]);
         assert_eq!([FLOODER, SIBLING, STRANGER].map(is_refused), expected);
         assert_eq!(status.fill, Fill::HasRoom);
+    }
+}
+
+#[test]
+fn tenant_is_one_principal_and_stops_at_a_quarter_of_its_quota() {
+    for (tenant, clients, expected) in [
+        (TenantId::new(1), 20, false),
+        (TenantId::new(1), 100, true),
+        (LIMITED, 5, false),
+        (LIMITED, 20, true),
+    ] {
+        let names = (0..clients).map(|number| tenant.qualify(&number.to_string()).into_owned());
+        let names: Vec<String> = names.collect();
+        let mut payloads = vec![(STRANGER, 50_000)];
+        for name in &names {
+            let author = Author {
+                client_id: Some(name),
+                principal: Some(name),
+            };
+            payloads.push((author, 10_000));
+        }
+        let status = status_after(&payloads);
+        let newcomer = Author::default().delayed_key(&tenant.qualify_topic("t"));
+        assert_eq!(status.refuses_any([newcomer; 2]), expected);
+        assert!(!status.refuses_any([STRANGER.delayed_key("t"), STRANGER.client_key()]));
     }
 }

@@ -8,6 +8,7 @@
 //! A [`Tally`] counts only the largest holders and clients (Misra and Gries, 1982), so its size does
 //! not depend on their number. A count is never too high, and too low by less than 1/64 of the total.
 
+use quorate_model::ids::TenantId;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -78,9 +79,10 @@ pub(super) struct Largest {
 }
 
 impl ClientKey {
-    pub(super) fn of(author: Author<'_>) -> Self {
+    /// For a message on the stored `topic`, in an object of `owner`.
+    pub(super) fn of(author: Author<'_>, owner: TenantId, topic: &str) -> Self {
         Self {
-            holder: author.holder_key(),
+            holder: author.holder_key_in(owner, topic),
             client: author.client_key(),
         }
     }

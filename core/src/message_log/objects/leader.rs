@@ -7,6 +7,7 @@
 //! 3. It commits the statuses and usages that have changed to the metadata group.
 //! 4. It removes the rows of deleted objects, and the editions of sinks that no message needs.
 
+use quorate_model::access::Tenants;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -129,6 +130,7 @@ enum Remaining {
 struct Settings {
     catalog: ShardCatalog,
     quotas: Quotas,
+    tenants: Tenants,
     budget: Option<Budget>,
     is_v3: bool,
 }
@@ -146,6 +148,7 @@ impl Settings {
         Self {
             catalog: state.view().catalog_of(shard).unwrap_or_else(unused),
             quotas: *state.view().quotas(),
+            tenants: state.view().policy().tenants().clone(),
             budget: Budget::of_objects(state.view()),
             is_v3: state.view().cluster_version() < 4,
         }
@@ -154,6 +157,11 @@ impl Settings {
     fn capped(mut self, shares: &DiskShares) -> Self {
         self.catalog = self.catalog.with_caps(shares.caps.clone());
         self
+    }
+
+    fn delayed_status(&self, tables: &ObjectTables, current: &ObjectStatus) -> ObjectStatus {
+        let max_stored_bytes = |tenant| self.tenants.quotas(tenant).max_stored_bytes;
+        limits::delayed_status(tables, &self.quotas, max_stored_bytes, current)
     }
 
     /// `None` for an unknown object.
@@ -166,7 +174,7 @@ impl Settings {
     ) -> Option<ObjectStatus> {
         let current = self.catalog.whole().status(id);
         if id == ObjectId::DELAYED {
-            return Some(limits::delayed_status(tables, &self.quotas, current));
+            return Some(self.delayed_status(tables, current));
         }
         let object = self.catalog.get(id)?;
         let mut status = limits::status(object, tables, current, now);
@@ -193,7 +201,7 @@ impl Settings {
     fn has_filled(&self, id: ObjectId, tables: &ObjectTables) -> bool {
         let current = self.catalog.whole().status(id);
         if id == ObjectId::DELAYED {
-            let status = limits::delayed_status(tables, &self.quotas, current);
+            let status = self.delayed_status(tables, current);
             return status.fill > current.fill
                 || status.refused_keys.len() > current.refused_keys.len();
         }

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use quorate_model::ids::{ObjectId, Offset};
+use quorate_model::ids::{ObjectId, Offset, TenantId};
 use quorate_model::message_log::Record;
 use quorate_model::message_log::objects::{
     Eviction, ObjectCursor, ObjectTables, Pending, Selection, message_size,
@@ -37,6 +37,7 @@ const MAX_STALE_PART: u64 = 64;
 #[derive(Clone)]
 pub(super) struct Ledger {
     id: ObjectId,
+    owner: TenantId,
     /// `Waiting` or `DeadLetters`.
     selection: Selection,
     limit: u64,
@@ -89,9 +90,10 @@ impl PageBudget {
 }
 
 impl Ledger {
-    pub(super) fn new(id: ObjectId, selection: Selection, limit: u64) -> Self {
+    pub(super) fn new(id: ObjectId, owner: TenantId, selection: Selection, limit: u64) -> Self {
         Self {
             id,
+            owner,
             selection,
             limit,
             spans: BTreeMap::new(),
@@ -336,7 +338,7 @@ impl Ledger {
             let author = Record::decode(message.body).map(|record| record.author);
             messages.push(Counted {
                 offset: message.offset,
-                key: ClientKey::of(author.unwrap_or_default()),
+                key: ClientKey::of(author.unwrap_or_default(), self.owner, message.topic),
                 weight: self.weight(message_size(message.topic, message.body)),
             });
             true
@@ -356,7 +358,12 @@ mod tests {
 
     /// Has 200 messages that fill a span each. A message's holder is its offset.
     fn ledger() -> Ledger {
-        let mut ledger = Ledger::new(ObjectId::new(1), Selection::Waiting, 100 * SPANS);
+        let mut ledger = Ledger::new(
+            ObjectId::new(1),
+            TenantId::DEFAULT,
+            Selection::Waiting,
+            100 * SPANS,
+        );
         let message = |number| Counted {
             offset: Offset::new(number),
             key: ClientKey {

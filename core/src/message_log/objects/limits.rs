@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use quorate_model::ids::{ObjectId, Offset, Timestamp};
+use quorate_model::ids::{ObjectId, Offset, TenantId, Timestamp};
 use quorate_model::limits::Resource;
 use quorate_model::message_log::objects::{ObjectCommand, ObjectTables};
 use quorate_model::object::{
     Fill, Object, ObjectKind, ObjectStatus, Overflow, Part, Partition, ShardCatalog,
 };
-use quorate_model::quota::{Quotas, SMALL_USAGE_BYTES};
+use quorate_model::quota::{Quotas, SMALL_USAGE_BYTES, tenant_delayed_limit};
 
 use super::holders::{Payers, Tally};
 use super::snapshot::{ObjectSnapshot, SeekTarget};
@@ -423,6 +423,7 @@ pub(super) fn fill(held_bytes: u64, max_bytes: u64, current: Fill) -> Fill {
 pub(super) fn delayed_status(
     tables: &ObjectTables,
     quotas: &Quotas,
+    max_stored_bytes: impl Fn(TenantId) -> Option<u64>,
     current: &ObjectStatus,
 ) -> ObjectStatus {
     let held = tables.stats(ObjectId::DELAYED).held;
@@ -446,7 +447,14 @@ pub(super) fn delayed_status(
         }
     }
     refused_keys.append(&mut refused_clients);
+    let tenants = tables.delayed_usage_of_tenants();
+    let beyond_quota = tenants.filter_map(|(tenant, own)| {
+        let limit = tenant_delayed_limit(max_stored_bytes(tenant)?);
+        tenant.holder_key().filter(|_| own >= limit)
+    });
+    refused_keys.extend(beyond_quota.take(MAX_REFUSED_PRINCIPALS));
     refused_keys.sort_unstable();
+    refused_keys.dedup();
     ObjectStatus {
         fill: fill(total, quotas.delayed_bytes, current.fill),
         needs_publisher: held.messages > 0,

@@ -2,7 +2,9 @@
 //! failure. Any replica serves this, one page at a time.
 
 use quorate_model::ids::Offset;
-use quorate_model::message_log::objects::{BulkAction, Listing, ObjectCommand, Resolution, Search};
+use quorate_model::message_log::objects::{
+    BulkAction, Listing, ObjectCommand, Resolution, Search, message_size,
+};
 use quorate_model::message_log::{
     FetchedMessage, LoggedFor, MessageBatchWriter, Record, ShardCommand, Urgency,
 };
@@ -54,8 +56,10 @@ pub(super) async fn resolve(
     let id = search.page.object;
     let plan = query(shard, move |shard, snapshot| {
         let mut offsets = Vec::new();
+        let mut bytes = 0;
         let next = visit_matches(shard, snapshot, &search, |message| {
             offsets.push(message.offset);
+            bytes += u64::from(message_size(message.topic, message.body));
             true
         })?;
         let count = offsets.len() as u64;
@@ -70,7 +74,7 @@ pub(super) async fn resolve(
                 Some(ObjectCommand::Evict(Box::new(eviction)))
             }
         };
-        Ok((Resolution { count, next }, command))
+        Ok((Resolution { count, bytes, next }, command))
     });
     let (resolution, command) = plan.await?;
     if let Some(command) = command {

@@ -1,9 +1,10 @@
 //! Enforces the limits on backlogs. It runs on the leader of the metadata group, and sees all
 //! shards together.
 //!
-//! Every second it asks each shard for its size. Only if the log is large, or offline sessions have
-//! a quota, and something has changed, does it survey the shards. It then raises the alarms, and
-//! drops messages by advancing their consumers' cursors. The shards' collectors free the space.
+//! Every second it asks each shard for its size. Only if the log is large, or offline sessions or a
+//! tenant may exceed a quota, and something has changed, does it survey the shards. It then raises
+//! the alarms, and drops messages by advancing their consumers' cursors. The shards' collectors
+//! free the space.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use futures::future::{join_all, try_join_all};
 use quorate_conf::{ConsumerPattern, SessionsConfig};
 use quorate_model::access::UserName;
 use quorate_model::cluster::log_limits::SessionLimits;
-use quorate_model::ids::{Digest, NodeId, Offset, Revision, Timestamp};
+use quorate_model::ids::{Digest, NodeId, Offset, Revision, TenantId, Timestamp};
 use quorate_model::message_log::{
     BacklogQuery, BacklogSize, BacklogSpan, Holder, HolderUsage, LargeBacklog, LogAlarm,
     ReplicaState, ShardSize, ShardSurvey, SurveyQuery,
@@ -128,6 +129,7 @@ struct Inputs {
     sizes: Vec<ShardSize>,
     sessions: Digest,
     limits: Limits,
+    tenant_limits: BTreeMap<TenantId, u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -151,6 +153,8 @@ struct Round<'a> {
     log: &'a LogServer,
     mode: Mode,
     limits: Limits,
+    /// The stored size that each tenant's backlog may have, in all shards together.
+    tenant_limits: BTreeMap<TenantId, u64>,
     sessions: SessionsSnapshot,
     revision: Revision,
     /// The numbers of the current and the closed session shards, in ascending order.
@@ -195,11 +199,15 @@ impl Accountant {
             sizes: sizes.into_iter().map(Result::unwrap_or_default).collect(),
             sessions: round.sessions.digest(),
             limits: round.limits.clone(),
+            tenant_limits: round.tenant_limits.clone(),
         };
         let (_, stored_bytes) = round.fullest(|shard| inputs.sizes[shard].stored_bytes);
         let is_large = stored_bytes > round.limits.budget.alarm().start;
         let has_quota = round.limits.quota != BacklogSize::UNLIMITED;
-        let has_work = is_large || has_quota || !round.alarms.is_empty();
+        let total_bytes: u64 = inputs.sizes.iter().map(|size| size.stored_bytes).sum();
+        let mut tenant_limits = round.tenant_limits.values();
+        let may_exceed_tenant = tenant_limits.any(|limit| total_bytes > *limit);
+        let has_work = is_large || has_quota || may_exceed_tenant || !round.alarms.is_empty();
         if !has_work || !self.is_round_due(&inputs, stored_bytes) {
             return Ok(());
         }
@@ -214,6 +222,9 @@ impl Accountant {
         }
         if has_quota {
             outcome.is_final &= round.enforce_quota(&inputs.sizes).await? == 0;
+        }
+        if may_exceed_tenant {
+            outcome.is_final &= round.enforce_tenant_limits(&inputs.sizes).await?;
         }
         if outcome.dropped > 0 {
             self.urgent_until = Some(Instant::now() + URGENT_TIME);
@@ -309,6 +320,7 @@ impl<'a> Round<'a> {
             log,
             mode: Mode::Enforce,
             limits: Limits::of(&budget::limits(core.config(), view), view),
+            tenant_limits: state.tenant_backlog_limits().collect(),
             sessions: state.sessions_snapshot(),
             revision: state.revision(),
             session_shards,
@@ -501,6 +513,30 @@ impl<'a> Round<'a> {
         let shards: Vec<u8> = stored_shards(sizes).collect();
         let dropped = self.drop_oldest(&payers, &shards, Timestamp::NEVER, DropCause::BacklogQuota);
         dropped.await
+    }
+
+    /// Cuts the largest unprotected backlogs of each tenant that exceeds its limit. Returns whether
+    /// another round would do nothing.
+    async fn enforce_tenant_limits(&self, sizes: &[ShardSize]) -> Result<bool, RetentionError> {
+        let until = self.now.minus_millis(SETTLING_MS);
+        let surveys = self.survey(sizes, until, None).await?;
+        let mut holders = fair_share::merge(surveys.iter());
+        let is_protected = |holder: &_, consumer: &_| self.limits.is_protected(holder, consumer);
+        fair_share::remove_consumers(&mut holders, is_protected);
+        let cuts = fair_share::tenant_cuts(&holders, &self.tenant_limits);
+        let mut payers = Vec::new();
+        for (cut, max_bytes) in cuts {
+            let allowance = Allowance::Cut {
+                fraction: cut.fraction,
+                max_bytes,
+            };
+            payers.push((cut.consumer, allowance));
+        }
+        let shards: Vec<u8> = stored_shards(sizes).collect();
+        self.drop_oldest(&payers, &shards, until, DropCause::BacklogQuota)
+            .await?;
+        let is_settled = surveys.iter().all(|survey| !survey.has_newer_messages);
+        Ok(is_settled && payers.is_empty())
     }
 
     /// Counts the waiting messages up to the time `until`.

@@ -20,7 +20,7 @@ pub enum DropCause {
     /// The session or group expired or was deleted.
     ConsumerEnded,
     MessageExpired,
-    /// An offline session exceeded its own quota.
+    /// An offline session exceeded its own quota, or a tenant its quota of stored bytes.
     BacklogQuota,
     /// The log ran short of space, and the consumer held the most.
     LogFull,
@@ -92,8 +92,8 @@ impl DropCause {
                  sessions.max_message_age); dropping them"
             }
             Self::BacklogQuota => {
-                "backlog quota reached (sessions.max_backlog_messages or \
-                 sessions.max_backlog_bytes); dropping the oldest messages"
+                "backlog quota reached (sessions.max_backlog_messages, sessions.max_backlog_bytes \
+                 or a tenant's stored bytes); dropping the oldest messages"
             }
             Self::Lost => "messages are damaged on every replica; dropping them as confirmed",
             Self::LogFull => {

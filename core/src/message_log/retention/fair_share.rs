@@ -3,14 +3,17 @@
 //! The largest holders are cut down to a common *level*, which is as high as frees enough space.
 //! Within a principal, its largest consumers are cut down in the same way. Whatever is below the
 //! level is not affected. Anonymous consumers, which a survey lists one by one, count together as
-//! one principal, because their number costs an attacker nothing.
+//! one principal, because their number costs an attacker nothing. So does each tenant other than
+//! the default one.
 //!
 //! A survey lists only the largest holders and consumers. They pay only their part of what is to be
 //! freed. The others pay theirs in later rounds, as they become the largest.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::slice;
 
+use quorate_model::ids::TenantId;
 use quorate_model::message_log::{
     BacklogSize, BacklogSpan, Holder, HolderUsage, ShardSurvey, Usage,
 };
@@ -104,7 +107,7 @@ pub(super) fn cuts(holders: &[HolderUsage], total_bytes: u64, excess: u64) -> Ve
     let (principal_level, anonymous_level) = holder_levels(holders, excess);
     for holder in holders {
         let holder_level = match holder.holder {
-            Holder::Principal(_) => principal_level,
+            Holder::Principal(_) | Holder::Tenant(_) => principal_level,
             Holder::Anonymous(_) => anonymous_level,
         };
         let to_free = freed(holder.usage, holder_level);
@@ -128,13 +131,34 @@ pub(super) fn cuts(holders: &[HolderUsage], total_bytes: u64, excess: u64) -> Ve
     cuts
 }
 
+/// The cuts that bring each tenant down to its limit, each with that tenant's excess.
+pub(super) fn tenant_cuts<'a>(
+    holders: &'a [HolderUsage],
+    limits: &BTreeMap<TenantId, u64>,
+) -> Vec<(Cut<'a>, u64)> {
+    let mut all = Vec::new();
+    for holder in holders {
+        // No message is shared between tenants, so a tenant's share is all that it stores.
+        let stored_bytes = holder.usage.share;
+        if let Holder::Tenant(tenant) = &holder.holder
+            && let Some(&limit) = limits.get(tenant)
+            && stored_bytes > limit
+        {
+            let excess = stored_bytes - limit;
+            let own = cuts(slice::from_ref(holder), stored_bytes, excess);
+            all.extend(own.into_iter().map(|cut| (cut, excess)));
+        }
+    }
+    all
+}
+
 /// The levels that free `excess` bytes: that of the principals, and that of the anonymous consumers.
 fn holder_levels(holders: &[HolderUsage], excess: u64) -> (u64, u64) {
     let mut principals = Vec::new();
     let mut anonymous = Vec::new();
     for holder in holders {
         match holder.holder {
-            Holder::Principal(_) => principals.push(holder.usage),
+            Holder::Principal(_) | Holder::Tenant(_) => principals.push(holder.usage),
             Holder::Anonymous(_) => anonymous.push(holder.usage),
         }
     }
@@ -310,6 +334,23 @@ mod tests {
         );
         let broadcast = beside_anonymous(100);
         assert_eq!(payers(&broadcast, 1_000), [("user0", 20)]);
+    }
+
+    #[test]
+    fn only_the_largest_session_of_a_tenant_beyond_its_limit_pays() {
+        let mut holders = [
+            principal("user", &[50_000]),
+            principal("over", &[10_000, 100]),
+            principal("within", &[8_000]),
+        ];
+        let [over, within] = [1, 2].map(TenantId::new);
+        holders[1].holder = Holder::Tenant(over);
+        holders[2].holder = Holder::Tenant(within);
+        let limits = BTreeMap::from([(over, 9_100), (within, 8_000)]);
+        let cuts = tenant_cuts(&holders, &limits);
+        let payers = cuts.iter();
+        let payers = payers.map(|(cut, excess)| (cut.consumer.name(), *excess));
+        assert_eq!(Vec::from_iter(payers), [("over0", 1_000)]);
     }
 
     #[test]

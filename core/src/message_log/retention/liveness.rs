@@ -4,6 +4,7 @@
 //! A cursor retains only the messages that match its session's subscriptions. An idle session
 //! therefore need not advance its cursor, and is never examined here.
 
+use quorate_model::ids::TenantId;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
 
@@ -39,6 +40,13 @@ struct FilterSubscribers<'a> {
     held: BTreeMap<Offset, Offset>,
     /// The other subscribers. They are examined only while none is known to need a message.
     unexamined: Option<SubscriberIter<'a>>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct NeededSize {
+    pub(super) total: BacklogSize,
+    /// The stored bytes.
+    pub(super) by_tenant: BTreeMap<TenantId, u64>,
 }
 
 impl<'a> Liveness<'a> {
@@ -82,7 +90,7 @@ impl<'a> Liveness<'a> {
             if let Some(subscribers) = self.filters.get_mut(filter) {
                 return subscribers.need(first, last, revision);
             }
-            let Ok(filter) = TopicFilter::new(filter) else {
+            let Ok(filter) = TopicFilter::stored(filter) else {
                 return false;
             };
             let mut readers = self.sessions.readers(&filter, self.shard).peekable();
@@ -132,13 +140,13 @@ impl<'a> Liveness<'a> {
         &mut self,
         index: &IndexSnapshot,
         period: Period,
-    ) -> Result<BacklogSize, IndexError> {
-        let mut size = BacklogSize::default();
+    ) -> Result<NeededSize, IndexError> {
+        let mut needed_size = NeededSize::default();
         for extent in index.extents() {
             for list in index.lists(extent)?.all() {
-                match self.coverage(extent, list, period) {
-                    Coverage::Nothing => {}
-                    Coverage::Everything => size += list.totals.size(),
+                let size = match self.coverage(extent, list, period) {
+                    Coverage::Nothing => continue,
+                    Coverage::Everything => list.totals.size(),
                     Coverage::NeedsPostings => {
                         let postings = index.postings(extent)?;
                         let postings = extent.slice(list, &postings, Offset::default()).iter();
@@ -150,12 +158,17 @@ impl<'a> Liveness<'a> {
                                     posting.view_revision,
                                 )
                         });
-                        size += needed.map(|posting| posting.size()).sum();
+                        needed.map(|posting| posting.size()).sum()
                     }
-                }
+                };
+                // All filters of a session's message are of one tenant.
+                let tenant = list.filters.iter().next().map(TenantId::of);
+                let stored_bytes = needed_size.by_tenant.entry(tenant.unwrap_or_default());
+                *stored_bytes.or_default() += size.stored_bytes;
+                needed_size.total += size;
             }
         }
-        Ok(size)
+        Ok(needed_size)
     }
 
     /// How much of `list` is both needed and in `period`.

@@ -303,7 +303,7 @@ impl World {
             expiry: self.expiry(),
             until: Timestamp::NEVER,
         };
-        let size = liveness.needed_size(&index, period).unwrap();
+        let size = liveness.needed_size(&index, period).unwrap().total;
         assert_eq!(size.messages, offsets.len() as u64, "the total backlog");
         offsets
     }

@@ -1,6 +1,9 @@
 //! Counts the messages that wait for any session or group, for the cluster's statistics.
 
-use quorate_model::ids::{Digest, ShardIndex, Timestamp};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_model::ids::{Digest, ShardIndex, TenantId, Timestamp};
 use quorate_model::message_log::BacklogSize;
 use quorate_model::message_log::objects::ObjectTables;
 
@@ -14,10 +17,12 @@ use crate::message_log::server::LogServer;
 const MAX_AGE_MS: u64 = 30_000;
 
 /// The messages of one shard that some consumer has yet to consume.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct ShardBacklog {
     pub shard: u8,
     pub size: BacklogSize,
+    /// The stored bytes of each tenant that has any.
+    pub by_tenant: Arc<BTreeMap<TenantId, u64>>,
     /// `size` holds until these change. `None` if some messages were too new to count.
     inputs: Option<(ShardIndex, Digest)>,
     measured_at: Timestamp,
@@ -51,7 +56,7 @@ async fn measure_shard(
         && previous.inputs == Some(inputs)
         && now.millis_since(previous.measured_at) < MAX_AGE_MS
     {
-        return Some(*previous);
+        return Some(previous.clone());
     }
     let index = shard.index().ok()?;
     let period = Period {
@@ -66,9 +71,11 @@ async fn measure_shard(
         let no_objects = ObjectTables::default();
         Liveness::new(&sessions, &no_objects, number).needed_size(&index, period)
     };
+    let needed = shard.offload(count).await.ok()?;
     Some(ShardBacklog {
         shard: number,
-        size: shard.offload(count).await.ok()?,
+        size: needed.total,
+        by_tenant: Arc::new(needed.by_tenant),
         inputs: is_settled.then_some(inputs),
         measured_at: now,
     })

@@ -6,6 +6,7 @@
 //! just one, at the end of the shard. A group whose queue is full leaves its cohort, and later
 //! forms a new one where it stopped.
 
+use quorate_model::ids::TenantId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::ops::Range;
@@ -96,6 +97,9 @@ pub(super) trait Source {
 
     /// `None` unless this is the object shard, and the object exists and has consumers.
     fn policy(&self, id: ObjectId) -> Option<DeliveryPolicy>;
+
+    /// The tenant of an object. The delayed messages belong to the default one.
+    fn owner(&self, id: ObjectId) -> TenantId;
 
     fn cluster_version(&self) -> u16;
 
@@ -345,7 +349,8 @@ impl Dispatcher {
         let next = stored.map_or(end, |stored| stored.cursor.offset);
         self.last_id += 1;
         let id = self.last_id;
-        let schedule = Schedule::new(object, policy, source.cluster_version());
+        let owner = source.owner(object);
+        let schedule = Schedule::new(object, owner, policy, source.cluster_version());
         let progress = Progress::Schedule(Box::new(schedule));
         let mut group =
             GroupDeliveryState::new(id, &object.key(), progress, next, next, self.start_offset);

@@ -1,6 +1,7 @@
 //! Drives the `dispatcher` on the leader of a shard: serves the consumers' reports and polls, scans
 //! new messages and commits the groups' cursors. Other cores forward requests to the leader.
 
+use quorate_model::ids::TenantId;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -145,6 +146,13 @@ impl Source for ShardSource<'_> {
             .core
             .read_local(|state| state.view().catalog().policy(id));
         policy.filter(|_| self.shard.stores_objects)
+    }
+
+    fn owner(&self, id: ObjectId) -> TenantId {
+        self.core.read_local(|state| {
+            let object = state.view().catalog().get(id);
+            object.map_or(TenantId::DEFAULT, |object| object.name.tenant())
+        })
     }
 
     fn cluster_version(&self) -> u16 {

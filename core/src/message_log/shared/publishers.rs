@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use quorate_model::ids::Offset;
-use quorate_model::message_log::Author;
 
 use super::turns::LaneKey;
 
@@ -91,7 +90,7 @@ impl Publishers {
         })
     }
 
-    fn grow(&mut self, key: u64, author: Option<Author<'_>>, change: impl FnOnce(&mut Publisher)) {
+    fn grow(&mut self, key: u64, holder: Option<u64>, change: impl FnOnce(&mut Publisher)) {
         let entry = self.by_key.entry(key).or_insert(Publisher {
             holder: None,
             loaded: 0,
@@ -99,7 +98,7 @@ impl Publishers {
             is_light: true,
         });
         if entry.holder.is_none() {
-            entry.holder = author.map(Author::holder_key);
+            entry.holder = holder;
             // Its earlier messages may be in another lane.
             entry.is_light &= entry.holder.is_none() || entry.loaded == 0;
         }
@@ -108,8 +107,8 @@ impl Publishers {
         entry.is_light = entry.is_light && entry.may_be_light(self.largest, &self.heavy_holders);
     }
 
-    pub(super) fn on_loaded(&mut self, key: u64, author: Option<Author<'_>>) {
-        self.grow(key, author, |entry| entry.loaded += 1);
+    pub(super) fn on_loaded(&mut self, key: u64, holder: Option<u64>) {
+        self.grow(key, holder, |entry| entry.loaded += 1);
     }
 
     /// Marks a deferred publisher that is left with fewer than `low_water` messages.
@@ -125,10 +124,10 @@ impl Publishers {
         }
     }
 
-    pub(super) fn defer(&mut self, key: u64, author: Author<'_>, offset: Offset) {
+    pub(super) fn defer(&mut self, key: u64, holder: u64, offset: Offset) {
         assert!(offset >= self.floor, "the scan is behind a refill");
         let mut is_first = false;
-        self.grow(key, Some(author), |entry| {
+        self.grow(key, Some(holder), |entry| {
             is_first = entry.deferred.is_none();
             let deferred = entry.deferred.get_or_insert(Deferred {
                 from: offset,

@@ -16,13 +16,14 @@
 //! messages, and a *refill* loads them later. The cursor stops at the first of those. Beyond it, an
 //! ack is committed as a gap, and a failure as a pending message in a gap.
 
+use quorate_model::ids::TenantId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{ObjectId, Offset, Timestamp};
 use quorate_model::message_log::objects::{
     Failure, ObjectOutcomes, ObjectTables, Pending, message_size,
 };
-use quorate_model::message_log::{Author, FailedAttempt, FetchedMessage, Record};
+use quorate_model::message_log::{FailedAttempt, FetchedMessage, Record};
 use quorate_model::object::DeliveryPolicy;
 
 use super::publishers::Publishers;
@@ -110,6 +111,7 @@ impl Occupancy {
 
 pub(super) struct Schedule {
     pub(super) id: ObjectId,
+    owner: TenantId,
     pub(super) policy: DeliveryPolicy,
     pub(super) cluster_version: u16,
     /// Has every scanned message from the object's cursor on, unless that is acked, removed,
@@ -136,9 +138,15 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    pub(super) fn new(id: ObjectId, policy: DeliveryPolicy, cluster_version: u16) -> Self {
+    pub(super) fn new(
+        id: ObjectId,
+        owner: TenantId,
+        policy: DeliveryPolicy,
+        cluster_version: u16,
+    ) -> Self {
         Self {
             id,
+            owner,
             policy,
             cluster_version,
             loaded: BTreeMap::new(),
@@ -268,13 +276,13 @@ impl Schedule {
         message: &FetchedMessage<'_>,
         occupancy: Occupancy,
     ) -> bool {
-        let (row, author) = new_row(message);
+        let (row, holder) = new_row(message, self.owner);
         let is_deferred = self.publishers.deferred_from(row.key).is_some();
         if is_deferred || self.can_defer() && !self.has_room(row.key, occupancy, 1) {
-            self.publishers.defer(row.key, author, message.offset);
+            self.publishers.defer(row.key, holder, message.offset);
             return false;
         }
-        self.load_new(message.offset, row, author);
+        self.load_new(message.offset, row, holder);
         true
     }
 
@@ -329,7 +337,7 @@ impl Schedule {
         tables: &ObjectTables,
     ) -> Rescanned {
         let offset = message.offset;
-        let (row, author) = new_row(message);
+        let (row, holder) = new_row(message, self.owner);
         let key = row.key;
         let from = self.publishers.deferred_from(key);
         let is_next = from.is_some_and(|from| (refill.start..=offset).contains(&from));
@@ -351,7 +359,7 @@ impl Schedule {
                 Rescanned::Skipped
             }
             _ => {
-                self.load_new(offset, row, author);
+                self.load_new(offset, row, holder);
                 self.publishers.on_refilled(key, offset);
                 Rescanned::Loaded
             }
@@ -375,20 +383,20 @@ impl Schedule {
         }
     }
 
-    fn load_new(&mut self, offset: Offset, row: Pending, author: Author<'_>) {
-        self.load(offset, row, Some(author));
+    fn load_new(&mut self, offset: Offset, row: Pending, holder: u64) {
+        self.load(offset, row, Some(holder));
         if let Some(attempt) = self.unscanned_failures.remove(&offset) {
             self.on_failed(attempt, offset.next(), self.now);
         }
     }
 
-    fn load(&mut self, offset: Offset, row: Pending, author: Option<Author<'_>>) {
+    fn load(&mut self, offset: Offset, row: Pending, holder: Option<u64>) {
         if self.policy.is_ordered {
             self.by_publisher.insert((row.key, offset));
         }
         let key = row.key;
         if self.loaded.insert(offset, row).is_none() {
-            self.publishers.on_loaded(key, author);
+            self.publishers.on_loaded(key, holder);
         }
     }
 
@@ -619,11 +627,13 @@ impl Schedule {
     }
 }
 
-fn new_row<'a>(message: &FetchedMessage<'a>) -> (Pending, Author<'a>) {
+/// Also returns the key of the message's holder, in an object of `owner`.
+fn new_row(message: &FetchedMessage<'_>, owner: TenantId) -> (Pending, u64) {
     let record = Record::decode(message.body);
     let publisher = record.and_then(|record| record.publisher);
     let key = publisher.map_or(0, |hash| hash.0);
     let bytes = message_size(message.topic, message.body);
     let row = Pending::new(message.time, bytes, key, Timestamp::default());
-    (row, record.map(|record| record.author).unwrap_or_default())
+    let author = record.map(|record| record.author).unwrap_or_default();
+    (row, author.holder_key_in(owner, message.topic))
 }

@@ -1,5 +1,6 @@
 //! Tests of the dispatcher against a shard in memory.
 
+use quorate_model::ids::TenantId;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -148,6 +149,10 @@ impl Source for Log {
 
     fn policy(&self, id: ObjectId) -> Option<DeliveryPolicy> {
         self.objects.progress(id).map(|_| self.policy)
+    }
+
+    fn owner(&self, _: ObjectId) -> TenantId {
+        TenantId::DEFAULT
     }
 
     fn cluster_version(&self) -> u16 {

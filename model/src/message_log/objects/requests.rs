@@ -6,12 +6,13 @@ use thiserror::Error;
 
 use super::dead_letter::DeadLetter;
 use super::rows::{Amount, Pending};
-use crate::ids::{ObjectId, Offset, StreamOffset, Timestamp};
+use crate::ids::{ObjectId, Offset, StreamOffset, TenantId, Timestamp};
 use crate::message_log::Author;
 use crate::object::StreamStart;
 use crate::session::event;
 use crate::state::view::ClusterView;
 use crate::stored_message::MessageBatch;
+use crate::tenant;
 use crate::topic::filter::TopicFilter;
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -253,6 +254,8 @@ pub struct MessageFilter {
     pub reason: Option<String>,
     /// Leaves out the broker's events about a client, which otherwise count as its messages.
     pub omits_events: bool,
+    /// That of its topic.
+    pub tenant: Option<TenantId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -268,6 +271,8 @@ pub enum BulkAction {
 pub struct Resolution {
     /// The messages of this page that have matched.
     pub count: u64,
+    /// Their size.
+    pub bytes: u64,
     /// Where the next page starts. `None` after the last.
     pub next: Option<Offset>,
 }
@@ -277,16 +282,32 @@ impl MessageFilter {
         let equals = |wanted: &Option<String>, name| wanted.is_none() || wanted.as_deref() == name;
         let failure = row.and_then(|row| row.last_failure.as_ref());
         let has_reason = |part: &str| failure.is_some_and(|text| text.to_string().contains(part));
-        equals(&self.principal, author.principal)
+        self.tenant.is_none_or(|tenant| tenant.owns(topic))
+            && equals(&self.principal, author.principal)
             && equals(&self.client_id, author.client_id)
             && self.reason.as_deref().is_none_or(has_reason)
-            && !(self.omits_events && topic.starts_with(event::TOPIC_PREFIX))
+            && !(self.omits_events && tenant::plain(topic).starts_with(event::TOPIC_PREFIX))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tenant_selects_messages_without_an_author_too() {
+        let tenants = [TenantId::DEFAULT, TenantId::new(1), TenantId::new(2)];
+        for wanted in tenants {
+            let filter = MessageFilter {
+                tenant: Some(wanted),
+                ..MessageFilter::default()
+            };
+            for owner in tenants {
+                let matches = filter.matches(&owner.qualify_topic("a"), Author::default(), None);
+                assert_eq!(matches, owner == wanted);
+            }
+        }
+    }
 
     #[test]
     fn events_about_a_user_are_its_messages_unless_they_are_omitted() {

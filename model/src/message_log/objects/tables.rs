@@ -4,6 +4,7 @@
 //! moves a cursor back or brings back a message that is done. A rewind does, and therefore fences
 //! the commands that were built before it.
 
+use crate::ids::TenantId;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -417,6 +418,13 @@ impl ObjectTables {
         self.principals_by_usage.iter().rev().copied()
     }
 
+    /// The same for the tenants that have any, in the order of their IDs.
+    pub fn delayed_usage_of_tenants(&self) -> impl Iterator<Item = (TenantId, u64)> {
+        let first = TenantId::new(1).holder_key().unwrap_or_default();
+        let usages = self.delayed_usage.range(first..);
+        usages.map_while(|(key, charge)| Some((TenantId::of_holder_key(*key)?, *charge)))
+    }
+
     /// The same for the clients of one principal.
     pub fn delayed_usage_within(&self, principal: u64) -> impl Iterator<Item = (u64, u64)> {
         self.delayed_clients.of(principal)
@@ -470,11 +478,13 @@ impl ObjectTables {
             if let Some(record) = Record::decode(message.body)
                 && let Some(delay) = record.delay
             {
-                let principal = record.author.principal_key();
+                let principal = record.author.delayed_key(message.topic);
                 let pending = Pending::new(time, bytes, principal, delay.due);
                 self.set_pending(id, offset, Some(pending));
                 // An anonymous client has its principal's whole share. A stamp implies version 4.
-                if record.author.principal.is_some() && delay.stamp.is_some() {
+                let has_siblings =
+                    record.author.principal.is_some() || crate::tenant::is_qualified(message.topic);
+                if has_siblings && delay.stamp.is_some() {
                     let charge = DelayedCharge {
                         principal,
                         client: record.author.client_key(),

@@ -6,16 +6,17 @@ use crate::access::command::{
 };
 use crate::access::revocations::UNDATED;
 use crate::access::{
-    ManagedBy, OldPassword, PasswordHash, Policy, RevokedUser, Rule, RuleId, StoredRule, User,
-    UserName,
+    ManagedBy, OldPassword, PasswordHash, Policy, RevokedUser, Rule, RuleId, StoredRule,
+    TenantRejection, User, UserName,
 };
-use crate::ids::{Revision, Timestamp};
+use crate::ids::{Revision, TenantId, Timestamp};
 use crate::limits::{
     MAX_PASSWORD_HASH_BYTES, MAX_REVOKED_USERS, MAX_RULE_TEXT_BYTES, MAX_RULES,
-    MAX_RULES_PER_SCOPE, MAX_STAGED_EDITS, MAX_USERS,
+    MAX_RULES_PER_SCOPE, MAX_STAGED_EDITS, MAX_TENANT_REGEX_RULES_PER_SCOPE,
+    MAX_TENANT_RULES_PER_SCOPE, MAX_USERS,
 };
-use crate::state::apply::session_drops;
 use crate::state::apply::transaction::Transaction;
+use crate::state::apply::{session_drops, tenants};
 use crate::state::change::Change;
 use crate::state::reply::Reply;
 use crate::table::Table;
@@ -118,6 +119,9 @@ fn stage(tx: &mut Transaction<'_>, id: ImportId, edits: &[Edit]) -> Result<(), A
         return Err(AccessRejection::TooManyEdits);
     }
     for edit in edits {
+        if matches!(edit, Edit::Tenant(_)) {
+            return Err(AccessRejection::ImportDiscarded);
+        }
         let (source, draft) = draft(tx, id)?;
         let change = check(tx, draft, edit, source)?;
         for implied in implied_changes(tx, draft, edit, &change, UNDATED) {
@@ -143,7 +147,11 @@ fn implied_changes(
     let mut implied = Vec::from_iter(old_password_change(policy, edit, tx.time));
     if records_revocations(tx) {
         for rule in policy.revoked_by(change) {
-            implied.push(PolicyChange::Revoked(revision, Box::new(rule)));
+            implied.push(PolicyChange::Revoked(
+                change.tenant(),
+                revision,
+                Box::new(rule),
+            ));
         }
         implied.extend(password_reset_change(tx, policy, edit, change));
         implied.extend(revoked_user_change(tx, policy, edit, change));
@@ -211,7 +219,9 @@ fn revoke(
     name: &UserName,
 ) -> Result<PolicyChange, AccessRejection> {
     let previous = policy.revoked_user(name);
-    if previous.is_none() && policy.revoked_user_count() >= MAX_REVOKED_USERS {
+    let tenant = name.tenant();
+    let own = policy.counts(tenant).revoked_users;
+    if previous.is_none() && !tenant.has_room(own, policy.revoked_user_count(), MAX_REVOKED_USERS) {
         return Err(AccessRejection::TooManyRevocations);
     }
     let mut passwords: Vec<PasswordHash> = policy.passwords(name).cloned().collect();
@@ -278,8 +288,79 @@ fn check_lengths(rule: &Rule) -> Result<(), AccessRejection> {
     Ok(())
 }
 
+fn check_new_user(
+    tx: &Transaction<'_>,
+    policy: &Policy,
+    name: &UserName,
+) -> Result<(), AccessRejection> {
+    let tenant = name.tenant();
+    if !tenant.has_room(policy.counts(tenant).users, policy.user_count(), MAX_USERS) {
+        return Err(AccessRejection::TooManyUsers);
+    }
+    Ok(tenants::check_login(tx, name)?)
+}
+
+/// Checks that the scope of `rule` has room for it, once `replaced` has been removed.
+fn check_scope(
+    policy: &Policy,
+    tenant: TenantId,
+    rule: &Rule,
+    replaced: Option<&StoredRule>,
+) -> Result<(), AccessRejection> {
+    let rules = policy.rules_in_scope_of(tenant, rule);
+    let replaced = replaced.filter(|old| Policy::is_same_scope(rule, &old.rule));
+    let count = rules.len() - usize::from(replaced.is_some());
+    if count >= MAX_RULES_PER_SCOPE {
+        return Err(AccessRejection::TooManyRulesInScope);
+    }
+    if tenant.is_default() {
+        return Ok(());
+    }
+    let replaced_id = replaced.map(|old| old.id);
+    let others = rules.iter().filter(|other| Some(other.id) != replaced_id);
+    let regexes = others.filter(|other| other.rule.has_regex());
+    let has_many_regexes = rule.has_regex() && regexes.count() >= MAX_TENANT_REGEX_RULES_PER_SCOPE;
+    if count >= MAX_TENANT_RULES_PER_SCOPE || has_many_regexes {
+        return Err(TenantRejection::TooManyRulesInScope.into());
+    }
+    Ok(())
+}
+
+fn add_rule(
+    tx: &Transaction<'_>,
+    policy: &Policy,
+    (tenant, source): (TenantId, ManagedBy),
+    (rule, priority): (&Rule, i32),
+) -> Result<PolicyChange, AccessRejection> {
+    check_lengths(rule)?;
+    if !tenant.has_room(policy.counts(tenant).rules, policy.rule_count(), MAX_RULES) {
+        return Err(AccessRejection::TooManyRules);
+    }
+    check_scope(policy, tenant, rule, None)?;
+    let number = tx.view.tables.access.last_rule_id.get() + 1;
+    Ok(PolicyChange::RuleAdded(StoredRule {
+        id: RuleId::in_tenant(tenant, number).ok_or(AccessRejection::TooManyRules)?,
+        priority,
+        source,
+        rule: rule.clone(),
+    }))
+}
+
 /// Returns the change that `edit` makes to `policy` on behalf of `source`.
 fn check(
+    tx: &Transaction<'_>,
+    policy: &Policy,
+    edit: &Edit,
+    source: ManagedBy,
+) -> Result<PolicyChange, AccessRejection> {
+    let change = decide(tx, policy, edit, source)?;
+    if !matches!(edit, Edit::Tenant(_)) && !policy.tenants().exists(change.tenant()) {
+        return Err(TenantRejection::Deleted.into());
+    }
+    Ok(change)
+}
+
+fn decide(
     tx: &Transaction<'_>,
     policy: &Policy,
     edit: &Edit,
@@ -318,15 +399,12 @@ fn check(
             replace,
         } => {
             match policy.user(name) {
-                _ if name.as_str().starts_with(UserName::CLIENT_ID_PREFIX) => {
+                _ if name.plain().starts_with(UserName::CLIENT_ID_PREFIX) => {
                     return Err(AccessRejection::ReservedName(name.clone()));
                 }
                 Some(_) if *replace => _ = existing_user(name)?,
                 Some(_) => return Err(AccessRejection::UserExists(name.clone())),
-                None if policy.user_count() >= MAX_USERS => {
-                    return Err(AccessRejection::TooManyUsers);
-                }
-                None => {}
+                None => check_new_user(tx, policy, name)?,
             }
             set_user(name, password, *is_superuser)
         }
@@ -363,20 +441,13 @@ fn check(
         }
         Edit::ReleaseDelayed { name } => Ok(PolicyChange::PasswordResetSet(name.clone(), None)),
         Edit::AddRule { rule, priority } => {
-            check_lengths(rule)?;
-            if policy.rule_count() >= MAX_RULES {
-                return Err(AccessRejection::TooManyRules);
-            }
-            if policy.rules_in_scope_of(rule) >= MAX_RULES_PER_SCOPE {
-                return Err(AccessRejection::TooManyRulesInScope);
-            }
-            Ok(PolicyChange::RuleAdded(StoredRule {
-                id: RuleId::new(tx.view.tables.access.last_rule_id.get() + 1),
-                priority: *priority,
-                source,
-                rule: rule.clone(),
-            }))
+            add_rule(tx, policy, (TenantId::DEFAULT, source), (rule, *priority))
         }
+        Edit::AddRuleIn {
+            tenant,
+            rule,
+            priority,
+        } => add_rule(tx, policy, (*tenant, source), (rule, *priority)),
         Edit::UpdateRule {
             expected,
             rule,
@@ -387,11 +458,7 @@ fn check(
                 return Err(AccessRejection::RuleChanged(stored.id));
             }
             check_lengths(rule)?;
-            if !Policy::is_same_scope(rule, &stored.rule)
-                && policy.rules_in_scope_of(rule) >= MAX_RULES_PER_SCOPE
-            {
-                return Err(AccessRejection::TooManyRulesInScope);
-            }
+            check_scope(policy, stored.id.tenant(), rule, Some(stored))?;
             Ok(PolicyChange::RuleUpdated(StoredRule {
                 id: stored.id,
                 priority: *priority,
@@ -401,6 +468,8 @@ fn check(
         }
         Edit::RemoveRule { id } => existing_rule(*id).map(|_| PolicyChange::RuleRemoved(*id)),
         Edit::DenyByDefault => Ok(PolicyChange::DefaultDenied),
+        Edit::DenyByDefaultIn(tenant) => Ok(PolicyChange::DefaultDeniedIn(*tenant)),
+        Edit::Tenant(edit) => Ok(PolicyChange::TenantSet(Box::new(tenants::check(tx, edit)?))),
         Edit::SetFileDigest(digest) => Ok(PolicyChange::FileDigestSet(*digest)),
     }
 }

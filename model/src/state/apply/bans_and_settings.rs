@@ -2,7 +2,7 @@
 
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::config::ConfigOverrides;
-use crate::ids::Revision;
+use crate::ids::{Revision, TenantId};
 use crate::limits::{
     MAX_BAN_TEXT_BYTES, MAX_BANS, MAX_SETTING_KEY_BYTES, MAX_SETTING_VALUE_BYTES, MAX_SETTINGS,
 };
@@ -16,9 +16,9 @@ pub(super) fn ban(tx: &mut Transaction<'_>, subject: &BanSubject, ban: &Ban) -> 
         return Err(too_large(CommandLimit::BanText, MAX_BAN_TEXT_BYTES));
     }
     let is_new = tx.view.ban(subject).is_none();
-    if is_new && tx.view.ban_count() >= MAX_BANS {
+    if is_new && !has_room(tx, subject.tenant()) {
         remove_expired_bans(tx);
-        if tx.view.ban_count() >= MAX_BANS {
+        if !has_room(tx, subject.tenant()) {
             return Err(too_large(CommandLimit::Bans, MAX_BANS));
         }
     }
@@ -26,6 +26,13 @@ pub(super) fn ban(tx: &mut Transaction<'_>, subject: &BanSubject, ban: &Ban) -> 
     let ban = ban.clone();
     tx.emit(Change::BanSet { subject, ban });
     Ok(Reply::Done)
+}
+
+fn has_room(tx: &Transaction<'_>, tenant: TenantId) -> bool {
+    let total = tx.view.ban_count();
+    // Counting the tenant's own bans is slow, and needless if there is room even if it has all.
+    tenant.has_room(total, total, MAX_BANS)
+        || tenant.has_room(tx.view.bans_of(tenant, None).count(), total, MAX_BANS)
 }
 
 fn remove_expired_bans(tx: &mut Transaction<'_>) {

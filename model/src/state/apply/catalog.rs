@@ -1,5 +1,6 @@
 //! The command handlers for streams, queues, sinks and sources.
 
+use super::quotas;
 use super::transaction::{CommandResult, Transaction};
 use crate::ids::ObjectId;
 use crate::object::catalog::CommandContext;
@@ -24,6 +25,11 @@ pub(super) fn execute(tx: &mut Transaction<'_>, command: &CatalogCommand) -> Com
     };
     let decided = tx.view.catalog().decide(command.clone(), context);
     let change = decided.map_err(Rejection::Catalog)?;
+    match &change {
+        CatalogChange::ObjectSet(object) => quotas::check_object(tx, object)?,
+        CatalogChange::ObjectPartitioned(partitioned) => quotas::check_object(tx, &partitioned.0)?,
+        _ => {}
+    }
     let connectors = &mut tx.core.rows.connectors;
     let set = match &change {
         CatalogChange::ObjectSet(object) => Some(object),

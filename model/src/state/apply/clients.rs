@@ -39,6 +39,7 @@ pub(super) fn claim(
     expected_epoch: Option<Epoch>,
     will: Option<&Will>,
 ) -> CommandResult {
+    quotas::check_connection(tx, client)?;
     if let Some(will) = will {
         quotas::check_will(tx, &client.id, will)?;
     }

@@ -4,8 +4,8 @@
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{
     access, admin, alarms, authorities, bans_and_settings, catalog, clients, clock, groups, hints,
-    leases, membership, placement, rebalance, routes_and_retained, session_drops, sessions, tokens,
-    upgrade,
+    leases, membership, placement, rebalance, routes_and_retained, session_drops, sessions,
+    tenants, tokens, upgrade,
 };
 use crate::state::change::Change;
 use crate::state::command::Command;
@@ -16,6 +16,10 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
     if !origin_may_act(tx, command) {
         let node = tx.origin.node;
         return Reply::Rejected(Rejection::NotAMember { node });
+    }
+    if let Err(rejection) = tenants::check_owner(tx, command) {
+        tx.was_previous_accepted = false;
+        return Reply::Rejected(rejection);
     }
     let result = match command {
         Command::Form { id, name, founders } => membership::form(tx, *id, name, founders),
@@ -225,9 +229,10 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         Command::SaveSourcePosition { source, position } => {
             catalog::save_source_position(tx, *source, position)
         }
+        Command::PurgeTenant { id } => tenants::purge(tx, *id),
         Command::RecordBirths(batch) => catalog::record_births(tx, batch),
         Command::Catalog(command) => catalog::execute(tx, command),
-        Command::Admin(command) => admin::execute(tx, command).map_err(Rejection::Admin),
+        Command::Admin(command) => admin::execute(tx, command),
         Command::Audit {
             record,
             describes_previous,

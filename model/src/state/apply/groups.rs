@@ -46,7 +46,7 @@ pub(super) fn add_group_route(
     };
     if must_create {
         quotas::check_new_group(tx, filter)?;
-        quotas::check_group_row(tx, group.size(filter))?;
+        quotas::check_group_row(tx, filter.tenant(), group.size(filter))?;
     }
     routes_and_retained::add_route(tx, filter)?;
     if is_stale {

@@ -13,6 +13,7 @@
 //! - `placement`, `alarms`: the cores that store the message log's shards, and whether it is full.
 //! - `rebalance`: the request to even out the nodes' connections.
 //! - `access`: users and ACL rules.
+//! - `tenants`: creating, changing and deleting tenants.
 //! - `admin`: API keys, operator accounts and the audit log.
 //! - `bans_and_settings`: bans and cluster-wide settings.
 
@@ -36,6 +37,7 @@ mod rebalance;
 pub(crate) mod routes_and_retained;
 pub(crate) mod session_drops;
 pub(crate) mod sessions;
+mod tenants;
 pub(crate) mod tokens;
 pub(crate) mod transaction;
 mod upgrade;

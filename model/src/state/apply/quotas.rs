@@ -2,9 +2,11 @@
 //! the usage up to date as rows come and go.
 
 use crate::access::UserName;
-use crate::ids::NodeId;
-use crate::limits::{Resource, Scope};
-use crate::quota::{Exceeded, SMALL_USAGE_BYTES};
+use crate::ids::{NodeId, TenantId};
+use crate::limits::{CommandLimit, Resource, Scope};
+use crate::object::Object;
+use crate::quota::{Exceeded, SMALL_USAGE_BYTES, holder_name};
+use crate::retained::{self, Message, RetainedOwner};
 use crate::routing::{LOGGED_GROUP_BYTES, route_bytes};
 use crate::session::client_id::ClientId;
 use crate::session::will::Will;
@@ -14,6 +16,7 @@ use crate::session::{
 use crate::state::apply::transaction::Transaction;
 use crate::state::clients::Client;
 use crate::topic::filter::TopicFilter;
+use crate::topic::name::TopicName;
 use crate::topic::shape::Shape;
 
 /// Checks only the ceiling. A route serves all subscribers on its node, so the brokers enforce the
@@ -31,9 +34,71 @@ pub(super) fn check_new_group(tx: &Transaction<'_>, filter: &TopicFilter) -> Res
 }
 
 /// Checks that the quota of sessions has room for a group's row of `size` bytes.
-pub(super) fn check_group_row(tx: &Transaction<'_>, size: usize) -> Result<(), Exceeded> {
-    let total = tx.core.clients.stored.session_bytes.total() + size as u64;
-    (tx.view.quotas()).check_growth(Resource::SessionBytes, total, size as u64)
+pub(super) fn check_group_row(
+    tx: &Transaction<'_>,
+    tenant: TenantId,
+    size: usize,
+) -> Result<(), Exceeded> {
+    let size = size as u64;
+    check_stored(tx, CommandLimit::TenantStoredBytes, tenant, size)?;
+    let total = tx.core.clients.stored.session_bytes.total() + size;
+    let own = tx.core.clients.totals.of_tenant(tenant).session_bytes + size;
+    (tx.view.quotas()).check_growth(Resource::SessionBytes, total, own)
+}
+
+/// Checks whether `max_stored_bytes` lets the tenant store a further `growth` bytes.
+fn check_stored(
+    tx: &Transaction<'_>,
+    kind: CommandLimit,
+    tenant: TenantId,
+    growth: u64,
+) -> Result<(), Exceeded> {
+    let clients = tx.core.clients.totals.of_tenant(tenant);
+    let client_bytes = clients.session_bytes + clients.will_bytes;
+    tx.view.check_stored(kind, tenant, client_bytes, growth)
+}
+
+/// Repeats the view's check of `max_stored_bytes`, with the tenant's sessions and wills.
+pub(super) fn check_retained_of_tenant(
+    tx: &Transaction<'_>,
+    topic: &TopicName,
+    message: &Message,
+    owner: &RetainedOwner,
+) -> Result<(), Exceeded> {
+    let tenant = topic.tenant();
+    if tenant.is_default() {
+        return Ok(());
+    }
+    let freed = tx.view.retained(topic).map_or(0, |old| old.size(topic));
+    let growth = retained::row_size(topic, message, owner).saturating_sub(freed);
+    check_stored(tx, CommandLimit::TenantStoredBytes, tenant, growth)
+}
+
+/// An object reserves all that it can hold, so that its messages need no further check.
+pub(super) fn check_object(tx: &Transaction<'_>, object: &Object) -> Result<(), Exceeded> {
+    let old = tx.view.catalog().get(object.id);
+    let freed = old.map_or(0, |old| old.spec.reserved_bytes());
+    let growth = object.spec.reserved_bytes().saturating_sub(freed);
+    let tenant = object.name.tenant();
+    check_stored(tx, CommandLimit::TenantReservedBytes, tenant, growth)
+}
+
+/// A takeover adds no connection.
+pub(super) fn check_connection(tx: &Transaction<'_>, client: &Client) -> Result<(), Exceeded> {
+    let tenant = client.id.tenant();
+    let owner = client.owner.as_ref();
+    if tenant.is_default() || owner.is_some_and(|owner| owner.is_connected) {
+        return Ok(());
+    }
+    let quota = tx.view.policy().tenants().quotas(tenant).max_connections;
+    let connections = || tx.core.connections_of(tenant) + 1;
+    Exceeded::check(CommandLimit::TenantConnections, quota, connections)
+}
+
+fn check_new_session(tx: &Transaction<'_>, tenant: TenantId) -> Result<(), Exceeded> {
+    let quota = tx.view.policy().tenants().quotas(tenant).max_sessions;
+    let sessions = || tx.core.clients.totals.of_tenant(tenant).sessions + 1;
+    Exceeded::check(CommandLimit::TenantSessions, quota, sessions)
 }
 
 pub(super) fn check_claim(
@@ -41,6 +106,7 @@ pub(super) fn check_claim(
     client: &Client,
     request: &SessionRequest,
 ) -> Result<(), Exceeded> {
+    check_connection(tx, client)?;
     let user = request.user.as_ref().map(UserName::as_str);
     let owner = client.owner.as_ref();
     if let Some(user) = user
@@ -54,18 +120,23 @@ pub(super) fn check_claim(
     }
     let may_create = request.expiry_s > 0 || request.has_local_state;
     if may_create && client.session.is_none() {
+        check_new_session(tx, client.id.tenant())?;
         let size = PersistentSession::min_size(&client.id);
         check_session_growth(tx, user, &client.id, size)?;
     }
     Ok(())
 }
 
-/// Checks that `user` has room for the client's session. The total does not grow.
+/// Checks that `user` has room for the client's session. The total does not grow, and neither does
+/// a tenant's share.
 pub(super) fn check_transfer(
     tx: &Transaction<'_>,
     client: &Client,
     user: &UserName,
 ) -> Result<(), Exceeded> {
+    if !client.id.tenant().is_default() {
+        return Ok(());
+    }
     let subscriptions = tx
         .core
         .client_table()
@@ -84,8 +155,14 @@ pub(super) fn check_will(
 ) -> Result<(), Exceeded> {
     let (user, size) = will.charge(client);
     let usage = &tx.core.clients.stored.will_bytes;
+    let tenant = client.tenant();
     let check_growth = |growth: u64| {
-        let own = user.map_or(size, |user| usage.of(user) + growth);
+        check_stored(tx, CommandLimit::TenantStoredBytes, tenant, growth)?;
+        let own = if tenant.is_default() {
+            user.map_or(size, |user| usage.of(user) + growth)
+        } else {
+            tx.core.clients.totals.of_tenant(tenant).will_bytes + growth
+        };
         (tx.view.quotas()).check_growth(Resource::WillBytes, usage.total() + growth, own)
     };
     // The replaced will matters only close to a limit.
@@ -133,7 +210,8 @@ fn check_shape(tx: &Transaction<'_>, client: &Client, shape: &Shape) -> Result<(
         return v3::check_shape(quotas, shape, &totals.complex_shapes, is_first);
     }
     let usage = (&totals.complex_shapes, &totals.principal_shapes);
-    quotas.check_shape(shape, client.session_user(), usage, is_first)
+    let holder = holder_name(client.id.tenant(), client.session_user());
+    quotas.check_shape(shape, holder.as_deref(), usage, is_first)
 }
 
 /// Whether the session has no complex shape. A large session is assumed to have one, which bounds
@@ -156,6 +234,12 @@ fn check_session_growth(
     let usage = &tx.core.clients.stored.session_bytes;
     let quotas = tx.view.quotas();
     let total = usage.total() + growth as u64;
+    let tenant = client.tenant();
+    if !tenant.is_default() {
+        check_stored(tx, CommandLimit::TenantStoredBytes, tenant, growth as u64)?;
+        let own = tx.core.clients.totals.of_tenant(tenant).session_bytes + growth as u64;
+        return quotas.check_growth(Resource::SessionBytes, total, own);
+    }
     let mut own = user.map_or(0, |user| usage.of(user)) + growth as u64;
     // The limits per client bound an anonymous session, so it only matters whether the session is
     // small enough to use the reserve.

@@ -38,6 +38,7 @@ pub(super) fn retain(
     message: &Message,
     owner: &RetainedOwner,
 ) -> CommandResult {
+    quotas::check_retained_of_tenant(tx, topic, message, owner)?;
     tx.view.check_retained(topic, message, owner)?;
     record_write(tx, topic);
     keep_if_unacknowledged(tx, topic);

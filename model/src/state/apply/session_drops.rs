@@ -75,7 +75,7 @@ pub(in crate::state) fn sweep(tx: &mut Transaction<'_>) {
 }
 
 /// Deletes a session, and tells its owner to discard its copy. Returns the number of subscriptions.
-fn delete(tx: &mut Transaction<'_>, client: &mut Client) -> usize {
+pub(super) fn delete(tx: &mut Transaction<'_>, client: &mut Client) -> usize {
     let subscriptions = sessions::delete_session(tx, client);
     if let Some(owner) = &client.owner {
         let notice = Notice::Kicked {

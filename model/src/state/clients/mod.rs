@@ -94,6 +94,10 @@ impl Clients {
         let old_charge = old.as_ref().map(|stored| stored.will.charge(id));
         let new_charge = new.map(|stored| stored.will.charge(id));
         self.stored.will_bytes.replace(old_charge, new_charge);
+        self.totals.update_tenant(id.tenant(), |usage| {
+            usage.will_bytes += new_charge.map_or(0, |(_, bytes)| bytes);
+            usage.will_bytes -= old_charge.map_or(0, |(_, bytes)| bytes);
+        });
         old
     }
 
@@ -108,14 +112,18 @@ impl Clients {
         let stored = &mut self.stored;
         let old = stored.table.replace_subscription(&client.id, filter, new);
         let (user, bytes) = client.subscription_charge(filter);
+        let tenant = client.id.tenant();
+        let totals = &mut self.totals;
         match (old, new) {
             (None, Some(_)) => {
                 stored.session_bytes.add(user, bytes);
-                self.totals.add_filter(user, filter);
+                totals.add_filter(tenant, user, filter);
+                totals.update_tenant(tenant, |usage| usage.session_bytes += bytes);
             }
             (Some(_), None) => {
                 stored.session_bytes.remove(user, bytes);
-                self.totals.remove_filter(user, filter);
+                totals.remove_filter(tenant, user, filter);
+                totals.update_tenant(tenant, |usage| usage.session_bytes -= bytes);
             }
             (None, None) | (Some(_), Some(_)) => {}
         }
@@ -132,9 +140,11 @@ impl Clients {
         if self.totals.complex_shapes.is_empty() {
             return;
         }
+        let tenant = client.id.tenant();
+        let previous_user = client.session_user();
         for (filter, _) in self.stored.table.subscriptions(&client.id) {
-            self.totals.remove_filter(client.session_user(), &filter);
-            self.totals.add_filter(user, &filter);
+            self.totals.remove_filter(tenant, previous_user, &filter);
+            self.totals.add_filter(tenant, user, &filter);
         }
     }
 }

@@ -92,11 +92,11 @@ pub(in crate::state) fn split_key(key: &[u8]) -> Option<(&[u8], RowKind<'_>)> {
 }
 
 pub(in crate::state) fn decode_id(text: &[u8]) -> Option<ClientId> {
-    ClientId::new(str::from_utf8(text).ok()?).ok()
+    ClientId::stored(str::from_utf8(text).ok()?).ok()
 }
 
 pub(in crate::state) fn decode_filter(text: &[u8]) -> Option<TopicFilter> {
-    TopicFilter::new(str::from_utf8(text).ok()?).ok()
+    TopicFilter::stored(str::from_utf8(text).ok()?).ok()
 }
 
 impl Client {
@@ -596,7 +596,7 @@ fn decode_user(text: Option<&[u8]>) -> Option<Option<UserName>> {
     let Some(text) = text else {
         return Some(None);
     };
-    UserName::new(str::from_utf8(text).ok()?).ok().map(Some)
+    UserName::stored(str::from_utf8(text).ok()?).ok().map(Some)
 }
 
 fn write_origin(out: &mut Writer, origin: Origin) {
@@ -624,7 +624,7 @@ fn read_time(input: &mut Reader<'_>) -> Option<Timestamp> {
 }
 
 fn read_topic(input: &mut Reader<'_>) -> Option<TopicName> {
-    TopicName::new(input.text()?).ok()
+    TopicName::stored(input.text()?).ok()
 }
 
 fn read_qos(input: &mut Reader<'_>) -> Option<QoS> {

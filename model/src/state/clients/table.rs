@@ -1,5 +1,7 @@
 //! The table of clients, and the indexes that find them by something other than their ID.
 
+use crate::ids::TenantId;
+use crate::tenant::NameRange;
 use std::mem;
 
 use rkyv::{Archive, Deserialize, Serialize};
@@ -239,6 +241,20 @@ impl ClientTable {
         })
     }
 
+    /// Like [`Self::select`], within `range`.
+    pub(in crate::state) fn select_in<T, F: FnMut(ClientSummary<'_>) -> Option<T>>(
+        &self,
+        range: NameRange,
+        from: &str,
+        mut select: F,
+    ) -> impl Iterator<Item = T> + use<'_, T, F> {
+        let start = from.max(&range.start).to_owned();
+        let selected = self.select(&start, move |client| {
+            Some(range.extends_to(client.id).then(|| select(client)))
+        });
+        selected.map_while(std::convert::identity).flatten()
+    }
+
     pub(in crate::state) fn iter(&self) -> impl Iterator<Item = Client> {
         self.starting_at("")
     }
@@ -251,6 +267,24 @@ impl ClientTable {
             let id = well_formed(rows::decode_id(id));
             Some(well_formed(Client::decode(id, value)))
         })
+    }
+
+    /// The first client of a tenant after `previous` that has any row, if only that of a will.
+    pub(in crate::state) fn next_of_tenant(
+        &self,
+        tenant: TenantId,
+        previous: Option<&ClientId>,
+    ) -> Option<ClientId> {
+        assert!(!tenant.is_default(), "the default tenant has no prefix");
+        let from = match previous {
+            Some(id) => Writer::concat(&[id.as_str().as_bytes(), &[TERMINATOR + 1]]),
+            None => Writer::concat(&[tenant.qualify("").as_bytes()]),
+        };
+        let mut ids = self.rows.map().scan(&from, |key, _| {
+            let (id, _) = well_formed(rows::split_key(key));
+            Some(well_formed(rows::decode_id(id)))
+        });
+        ids.next().filter(|id| id.tenant() == tenant)
     }
 
     fn main_rows<T, F: FnMut(&[u8], &[u8]) -> Option<T>>(

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use super::rows::Client;
-use crate::ids::Origin;
+use crate::ids::{Origin, TenantId};
+use crate::quota::{TenantClients, holder_name};
 use crate::retained::replaced::RetainedId;
 use crate::topic::filter::TopicFilter;
 use crate::topic::shape::{PrincipalShapes, Shape, ShapeSet};
@@ -16,8 +17,12 @@ pub(in crate::state) struct ClientTotals {
     pub(in crate::state) by_owner: BTreeMap<Origin, OwnedCount>,
     /// The complex shapes among the subscriptions and groups.
     pub(in crate::state) complex_shapes: ShapeSet,
-    /// The same by principal, without those of anonymous clients.
+    /// The same by [`holder_name`].
     pub(in crate::state) principal_shapes: PrincipalShapes,
+    /// Only the tenants that have anything, and never the default one.
+    pub(in crate::state) by_tenant: BTreeMap<TenantId, TenantClients>,
+    /// The connected clients of those tenants, by their owner, which may have ended. None is zero.
+    pub(in crate::state) tenant_connections: BTreeMap<TenantId, BTreeMap<Origin, u64>>,
     /// The number of references from the sessions' checkpoints to each retained message.
     unacknowledged_retained: BTreeMap<RetainedId, u32>,
 }
@@ -31,6 +36,7 @@ pub(in crate::state) struct OwnedCount {
 impl ClientTotals {
     pub(in crate::state) fn add_client(&mut self, client: &Client) {
         self.sessions += usize::from(client.session.is_some());
+        self.add_to_tenant(client);
         if let Some(owner) = &client.owner {
             let count = self.by_owner.entry(owner.origin()).or_default();
             count.clients += 1;
@@ -43,6 +49,7 @@ impl ClientTotals {
 
     pub(super) fn remove_client(&mut self, client: &Client) {
         self.sessions -= usize::from(client.session.is_some());
+        self.remove_from_tenant(client);
         if let Some(owner) = &client.owner
             && let Entry::Occupied(mut count) = self.by_owner.entry(owner.origin())
         {
@@ -62,9 +69,84 @@ impl ClientTotals {
         }
     }
 
+    /// Nothing for the default tenant.
+    pub(in crate::state) fn of_tenant(&self, tenant: TenantId) -> TenantClients {
+        self.by_tenant.get(&tenant).copied().unwrap_or_default()
+    }
+
+    /// Does nothing for the default tenant.
+    pub(in crate::state) fn update_tenant(
+        &mut self,
+        tenant: TenantId,
+        update: impl FnOnce(&mut TenantClients),
+    ) {
+        if tenant.is_default() {
+            return;
+        }
+        let usage = self.by_tenant.entry(tenant).or_default();
+        update(usage);
+        if *usage == TenantClients::default() {
+            self.by_tenant.remove(&tenant);
+        }
+    }
+
+    fn add_to_tenant(&mut self, client: &Client) {
+        let tenant = client.id.tenant();
+        if tenant.is_default() {
+            return;
+        }
+        if let Some((_, bytes)) = client.session_charge() {
+            self.update_tenant(tenant, |usage| {
+                usage.sessions += 1;
+                usage.session_bytes += bytes;
+            });
+        }
+        if let Some(owner) = client.owner.as_ref().filter(|owner| owner.is_connected) {
+            let by_owner = self.tenant_connections.entry(tenant).or_default();
+            *by_owner.entry(owner.origin()).or_default() += 1;
+        }
+    }
+
+    fn remove_from_tenant(&mut self, client: &Client) {
+        let tenant = client.id.tenant();
+        if tenant.is_default() {
+            return;
+        }
+        if let Some((_, bytes)) = client.session_charge() {
+            self.update_tenant(tenant, |usage| {
+                usage.sessions -= 1;
+                usage.session_bytes -= bytes;
+            });
+        }
+        if let Some(owner) = client.owner.as_ref().filter(|owner| owner.is_connected) {
+            let by_owner = self.tenant_connections.entry(tenant).or_default();
+            let count = by_owner.entry(owner.origin()).or_default();
+            *count -= 1;
+            if *count == 0 {
+                by_owner.remove(&owner.origin());
+            }
+            if by_owner.is_empty() {
+                self.tenant_connections.remove(&tenant);
+            }
+        }
+    }
+
     /// Adds the totals of other clients.
     pub(in crate::state) fn merge(&mut self, other: Self) {
         self.sessions += other.sessions;
+        for (tenant, other) in other.by_tenant {
+            self.update_tenant(tenant, |usage| {
+                usage.sessions += other.sessions;
+                usage.session_bytes += other.session_bytes;
+                usage.will_bytes += other.will_bytes;
+            });
+        }
+        for (tenant, other) in other.tenant_connections {
+            let by_owner = self.tenant_connections.entry(tenant).or_default();
+            for (owner, count) in other {
+                *by_owner.entry(owner).or_default() += count;
+            }
+        }
         for (owner, other) in other.by_owner {
             let count = self.by_owner.entry(owner).or_default();
             count.clients += other.clients;
@@ -78,19 +160,29 @@ impl ClientTotals {
     }
 
     /// Counts the filter of a subscription or group.
-    pub(in crate::state) fn add_filter(&mut self, user: Option<&str>, filter: &TopicFilter) {
+    pub(in crate::state) fn add_filter(
+        &mut self,
+        tenant: TenantId,
+        user: Option<&str>,
+        filter: &TopicFilter,
+    ) {
         if let Some(shape) = Shape::if_complex(filter.pattern()) {
-            if let Some(user) = user {
-                self.principal_shapes.add(user, &shape);
+            if let Some(holder) = holder_name(tenant, user) {
+                self.principal_shapes.add(&holder, &shape);
             }
             self.complex_shapes.add(shape);
         }
     }
 
-    pub(in crate::state) fn remove_filter(&mut self, user: Option<&str>, filter: &TopicFilter) {
+    pub(in crate::state) fn remove_filter(
+        &mut self,
+        tenant: TenantId,
+        user: Option<&str>,
+        filter: &TopicFilter,
+    ) {
         if let Some(shape) = Shape::if_complex(filter.pattern()) {
-            if let Some(user) = user {
-                self.principal_shapes.remove(user, &shape);
+            if let Some(holder) = holder_name(tenant, user) {
+                self.principal_shapes.remove(&holder, &shape);
             }
             self.complex_shapes.remove(&shape);
         }

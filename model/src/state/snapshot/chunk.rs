@@ -9,7 +9,8 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::command::AccessHeader;
-use crate::access::{OldPassword, RevokedUser, Rule, StoredRule, User, UserName};
+use crate::access::revocations::RevocationKey;
+use crate::access::{OldPassword, RevokedUser, Rule, StoredRule, Tenant, User, UserName};
 use crate::admin::{ApiKey, AuditEntry, Operator};
 use crate::cluster::Cluster;
 use crate::cluster::alarm::LogAlarm;
@@ -29,7 +30,9 @@ use crate::cluster::shard_map::ShardMap;
 use crate::cluster::token::Token;
 use crate::frame::{self, Format, FrameError};
 use crate::ids::Offset;
-use crate::ids::{ApiKeyId, Digest, NodeId, ObjectId, Origin, Revision, Timestamp, TokenId};
+use crate::ids::{
+    ApiKeyId, Digest, NodeId, ObjectId, Origin, Revision, TenantId, Timestamp, TokenId,
+};
 use crate::object::births::BirthTotal;
 use crate::object::{
     BirthHistory, BirthKey, ConnectorState, Object, ObjectStatus, ObjectUsage, Options,
@@ -108,7 +111,7 @@ pub(in crate::state) enum Chunk {
     ConfigSecrets(Vec<((), Options)>),
     Revocations {
         is_draft: bool,
-        rows: Vec<((Revision, u64), Rule)>,
+        rows: Vec<(RevocationKey, Rule)>,
     },
     OldPasswords {
         is_draft: bool,
@@ -134,6 +137,19 @@ pub(in crate::state) enum Chunk {
     Schemas(Vec<PayloadSchema>),
     BirthHistories(Vec<(BirthKey, BirthHistory)>),
     BirthTotals(Vec<(ObjectId, BirthTotal)>),
+    Tenants {
+        is_draft: bool,
+        rows: Vec<Tenant>,
+    },
+    OrphanedAuthorities {
+        is_draft: bool,
+        rows: Vec<([u8; 32], ())>,
+    },
+    LastTenantId {
+        is_draft: bool,
+        id: TenantId,
+    },
+    TenantAuditLog(Vec<(u64, AuditEntry)>),
 }
 
 /// The parts of the state that are not tables.

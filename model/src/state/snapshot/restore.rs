@@ -184,7 +184,21 @@ impl Restorer {
             Chunk::Groups(rows) => self.core.groups.extend(rows),
             Chunk::Access(header) => self.view.access = AccessTables::from_header(&header),
             Chunk::Users { is_draft, rows } => {
-                self.view.access.policy_mut(is_draft).users.extend(rows);
+                let policy = self.view.access.policy_mut(is_draft);
+                for (name, user) in rows {
+                    policy.set_user(name, Some(user));
+                }
+            }
+            Chunk::Tenants { is_draft, rows } => {
+                let policy = self.view.access.policy_mut(is_draft);
+                rows.into_iter().for_each(|row| policy.tenants.insert(row));
+            }
+            Chunk::OrphanedAuthorities { is_draft, rows } => {
+                let policy = self.view.access.policy_mut(is_draft);
+                policy.tenants.orphaned_authorities.extend(rows);
+            }
+            Chunk::LastTenantId { is_draft, id } => {
+                self.view.access.policy_mut(is_draft).tenants.last_id = id;
             }
             Chunk::Rules { is_draft, rows } => {
                 let policy = self.view.access.policy_mut(is_draft);
@@ -203,7 +217,9 @@ impl Restorer {
             }
             Chunk::RevokedUsers { is_draft, rows } => {
                 let policy = self.view.access.policy_mut(is_draft);
-                policy.revoked_users.extend(rows);
+                for (name, revoked) in rows {
+                    policy.set_revoked_user(name, Some(revoked));
+                }
             }
             Chunk::PasswordResets { is_draft, rows } => {
                 let policy = self.view.access.policy_mut(is_draft);
@@ -232,6 +248,7 @@ impl Restorer {
             Chunk::RetainedWrites(rows) => self.core.retained_writes.extend(rows),
             Chunk::ConfigSecrets(rows) => self.core.config_secrets.extend(rows),
             Chunk::Connectors(rows) => self.core.connectors.extend(rows),
+            Chunk::TenantAuditLog(rows) => self.core.tenant_audit_log.extend(rows),
             Chunk::PublishAuditLog(rows) => self.core.publish_audit_log.extend(rows),
             Chunk::AlarmHistory(periods) => {
                 let rows = periods.into_iter().map(|period| (period.key(), period));

@@ -1,6 +1,7 @@
 //! Encodes the cluster state at one revision as a snapshot, table by table, in chunks of bounded
 //! size.
 
+use crate::access::Tenants;
 use std::sync::Arc;
 use std::{fmt, iter};
 
@@ -167,6 +168,7 @@ fn chunks(
         boxed(row_batches(&core.operators).map(Chunk::Operators)),
         boxed(row_batches(&core.audit_log).map(Chunk::AuditLog)),
         boxed(row_batches(&core.publish_audit_log).map(Chunk::PublishAuditLog)),
+        boxed(row_batches(&core.tenant_audit_log).map(Chunk::TenantAuditLog)),
         boxed(row_batches(&core.config_secrets).map(Chunk::ConfigSecrets)),
         boxed(row_batches(&core.connectors).map(Chunk::Connectors)),
         boxed(row_batches(&core.births.histories).map(Chunk::BirthHistories)),
@@ -210,7 +212,21 @@ fn policy_chunks(policy: &Policy, is_draft: bool) -> impl Iterator<Item = Chunk>
     let password_resets = row_batches(&policy.password_resets)
         .map(move |rows| Chunk::PasswordResets { is_draft, rows });
     let credentials = old_passwords.chain(revoked_users).chain(password_resets);
-    users.chain(rules).chain(revocations).chain(credentials)
+    let access = users.chain(rules).chain(revocations).chain(credentials);
+    tenant_chunks(policy.tenants(), is_draft).chain(access)
+}
+
+fn tenant_chunks(tenants: &Tenants, is_draft: bool) -> impl Iterator<Item = Chunk> + use<> {
+    let rows = row_batches(&tenants.rows).map(move |rows| {
+        let rows = rows.into_iter().map(|(_, row)| Arc::unwrap_or_clone(row));
+        let rows = rows.collect();
+        Chunk::Tenants { is_draft, rows }
+    });
+    let orphaned = row_batches(&tenants.orphaned_authorities)
+        .map(move |rows| Chunk::OrphanedAuthorities { is_draft, rows });
+    let id = tenants.last_id;
+    rows.chain(orphaned)
+        .chain((tenants.are_in_use()).then_some(Chunk::LastTenantId { is_draft, id }))
 }
 
 /// The rows that `table` holds now, one chunk's worth at a time.

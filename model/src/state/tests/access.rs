@@ -9,6 +9,7 @@ use crate::access::{
     Action, Client, Grant, HoldReason, ManagedBy, Method, NameMatcher, PasswordHash, Permission,
     Policy, Principal, Rule, RuleId, RuleTopic, UserName,
 };
+use crate::ids::TenantId;
 use crate::retained::QoS;
 use crate::session::will::WillId;
 
@@ -83,8 +84,12 @@ fn remove_rule(id: u64) -> Edit {
 
 /// The names of the users and the IDs of the rules.
 fn contents(policy: &Policy) -> String {
-    let users = policy.users_from(None).map(|(name, _)| name.to_string());
-    let rules = policy.rules().map(|rule| rule.id.to_string());
+    let users = policy
+        .users_of(TenantId::DEFAULT, "")
+        .map(|(name, _)| name.to_string());
+    let rules = policy
+        .rules_of(TenantId::DEFAULT)
+        .map(|rule| rule.id.to_string());
     users.chain(rules).collect::<Vec<_>>().join(" ")
 }
 

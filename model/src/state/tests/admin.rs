@@ -1,12 +1,14 @@
 //! Tests of API keys, operator accounts and the audit log.
 
 use super::*;
-use crate::access::PasswordHash;
+use crate::access::command::{AccessCommand, AccessRejection, Edit};
+use crate::access::{PasswordHash, TenantEdit, TenantName, TenantRejection, TenantSettings};
 use crate::admin::{
     AdminCommand, AdminRejection, AuditRecord, Holder, PUBLISH_ACTION, Person, PersonLogin, Role,
+    confined_actor,
 };
 use crate::cluster::ban::{Ban, BanSubject};
-use crate::ids::ApiKeyId;
+use crate::ids::{ApiKeyId, TenantId};
 use crate::state::permissions::may_replicant_propose;
 
 fn admin(command: AdminCommand) -> Command {
@@ -259,4 +261,88 @@ fn name_of_a_person_is_made_to_fit() {
     for subject in ["", "a\nb", &"a".repeat(600)] {
         assert_eq!(Person::new("https://id", subject, "alice"), None);
     }
+}
+
+fn add_tenant(cluster: &mut TestCluster, name: &str) -> TenantId {
+    let edit = Edit::Tenant(Box::new(TenantEdit::Create {
+        name: TenantName::new(name).unwrap(),
+        settings: TenantSettings::default(),
+    }));
+    cluster.accepts(Command::Access(Box::new(AccessCommand::Edit(edit))));
+    let tenants = cluster.state.view().policy().tenants();
+    tenants.id_of(name).unwrap()
+}
+
+#[test]
+fn tenant_that_uses_up_its_keys_leaves_the_operator_room() {
+    let mut cluster = TestCluster::formed();
+    let tenant = add_tenant(&mut cluster, "acme");
+    let confined_key = |id: u64| {
+        admin(AdminCommand::CreateKey {
+            id: ApiKeyId::new(id),
+            hash: [1; 32],
+            role: Role::Admin,
+            name: Some(tenant.qualify("").into_owned()),
+            expires: None,
+        })
+    };
+    let commands = (0..=limits::MAX_API_KEYS as u64).map(confined_key);
+    cluster.submit(1, 1, commands.collect()).unwrap();
+    assert_eq!(key_ids(&cluster).len(), limits::MAX_API_KEYS);
+    cluster.accepts(create_key(u64::MAX, None));
+
+    let key = cluster.state.view().api_key(ApiKeyId::new(0)).unwrap();
+    assert_eq!(key.tenant(), tenant);
+    assert_eq!(key.holder(), Holder::Bearer { label: None });
+}
+
+#[test]
+fn operator_that_looks_like_a_login_of_a_tenant_is_rejected() {
+    let mut cluster = TestCluster::formed();
+    add_tenant(&mut cluster, "acme");
+    let command = admin(AdminCommand::AddOperator {
+        name: UserName::new("acme:alice").unwrap(),
+        operator: Operator {
+            role: Role::Admin,
+            password: PasswordHash::new("first"),
+        },
+    });
+    let ambiguous = TenantRejection::AmbiguousLogin("acme:alice".to_owned());
+    let expected = Rejection::Access(AccessRejection::Tenant(ambiguous));
+    cluster.rejects(command, &expected);
+}
+
+#[test]
+fn changes_of_a_tenant_displace_only_its_own_audit_entries() {
+    let by_tenant = |tenant: &str| Command::Audit {
+        record: Box::new(AuditRecord {
+            actor: confined_actor(tenant, "operator:alice"),
+            ..record(tenant)
+        }),
+        describes_previous: false,
+    };
+    let mut cluster = TestCluster::formed();
+    cluster.accepts(unconditional_audit("cluster"));
+    cluster.accepts(by_tenant("quiet"));
+    let commands = vec![by_tenant("noisy"); 2 * limits::MAX_AUDIT_ENTRIES_PER_TENANT];
+    cluster.submit(1, 1, commands).unwrap();
+    cluster.snapshot_round_trip();
+
+    let mut records = audit_records(&cluster);
+    assert_eq!(records.len(), limits::MAX_AUDIT_ENTRIES_PER_TENANT + 2);
+    assert_eq!(records.len(), cluster.state.audit_entry_count());
+    assert_eq!(records.pop().unwrap().target, "cluster");
+    assert_eq!(records.pop().unwrap().target, "quiet");
+}
+
+#[test]
+fn messages_name_the_tenant_of_each_stored_name() {
+    let mut cluster = TestCluster::formed();
+    let tenant = add_tenant(&mut cluster, "acme");
+    let message = format!("$5 for {} and b$", tenant.qualify_topic("$SYS/a"));
+    let tenants = cluster.state.view().policy().tenants();
+    assert_eq!(
+        tenants.with_full_names(&message),
+        "$5 for acme:$SYS/a and b$"
+    );
 }

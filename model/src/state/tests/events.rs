@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
+use crate::ids::TenantId;
 use crate::session::report::{ClientSelector, SubscriptionSelector};
 use crate::session::will::{Will, WillId, WillKind};
 
@@ -155,7 +156,7 @@ fn client_search_counts_matches_on_all_pages() {
             node: node.map(NodeId::new),
             is_connected,
         };
-        let page = owners.list(&selector, client(from), 1);
+        let page = owners.list(&selector, from, 1);
         let ids: Vec<_> = page.clients.iter().map(|(id, _)| id.as_str()).collect();
         assert_eq!((ids, page.total), (vec![first], total), "{selector:?}");
     }
@@ -177,13 +178,13 @@ fn session_searches_find_sessions_that_no_node_holds() {
     let state = cluster_with_sessions().state;
     let sessions = state.sessions_snapshot();
     let owners = state.owners_snapshot();
-    let search = |text, from| sessions.search(text, from, 1);
+    let search = |text, from| sessions.search(TenantId::DEFAULT, text, from, 1);
     assert_eq!(search("SENSOR", "a"), (vec![session_reader("sensor-2")], 3));
     assert_eq!(search("-3", "A"), (vec![session_reader("sensor-3")], 1));
 
     let subscribers = |name| {
         let selector = SubscriptionSelector::Matching(topic(name));
-        sessions.unowned_subscribers(&owners, &selector, 10)
+        sessions.unowned_subscribers(&owners, TenantId::DEFAULT, &selector, 10)
     };
     let (found, total) = subscribers("a/b");
     assert_eq!((found[0].0.as_str(), total), ("sensor-3", 1));

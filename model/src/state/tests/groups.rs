@@ -1,6 +1,9 @@
 //! Tests of shared subscription groups.
 
 use super::*;
+use crate::access::command::{AccessCommand, Edit};
+use crate::access::{TenantEdit, TenantName, TenantSettings};
+use crate::ids::TenantId;
 use crate::session::reader_id::ReaderId;
 
 const GROUP: &str = "$share/g/t";
@@ -158,13 +161,15 @@ fn group_is_listed_among_the_sessions_by_name() {
     }
     let sessions = cluster.state.sessions_snapshot();
     let all = [session_reader("!"), group_reader(), session_reader("a")];
-    assert_eq!(sessions.search("", "", 2), (all[..2].to_vec(), 3));
-    assert_eq!(sessions.search("", GROUP, 9), (all[1..].to_vec(), 3));
-    assert_eq!(sessions.search("/G/", "", 9), (vec![group_reader()], 1));
+    let search = |text, from, limit| sessions.search(TenantId::DEFAULT, text, from, limit);
+    assert_eq!(search("", "", 2), (all[..2].to_vec(), 3));
+    assert_eq!(search("", GROUP, 9), (all[1..].to_vec(), 3));
+    assert_eq!(search("/G/", "", 9), (vec![group_reader()], 1));
 
     // The members read nothing themselves. The group starts at its first member's offset, 5.
     let stored = [Offset::new(0)..Offset::new(8)];
-    assert_eq!(sessions.most_lagging(&stored, 9), [group_reader()]);
+    let lagging = sessions.most_lagging(TenantId::DEFAULT, &stored, 9);
+    assert_eq!(lagging, [group_reader()]);
     let report = sessions.report(&group_reader(), &stored, 1).unwrap();
     assert_eq!(report.lag, 3);
     assert_eq!(report.filters[0].filter, filter("t"));
@@ -181,4 +186,52 @@ fn group_retains_messages_beside_a_session_with_the_same_filter() {
     let sessions = cluster.snapshot_round_trip().sessions_snapshot();
     let readers = sessions.readers(&filter("t"), 0).map(|(reader, _)| reader);
     assert!(readers.eq([group_reader(), session_reader("a")]));
+}
+
+#[test]
+fn sessions_and_groups_are_listed_only_in_their_tenant() {
+    let mut cluster = TestCluster::formed();
+    let create = TenantEdit::Create {
+        name: TenantName::new("acme").unwrap(),
+        settings: TenantSettings::default(),
+    };
+    let edit = AccessCommand::Edit(Edit::Tenant(Box::new(create)));
+    cluster.accepts(Command::Access(Box::new(edit)));
+    let tenants = [TenantId::DEFAULT, TenantId::new(1)];
+    for tenant in tenants {
+        for (name, group) in [("!", "$share/g/$x"), ("a", "$share/g/!")] {
+            let client = ClientId::in_tenant(tenant, name).unwrap();
+            cluster.run(Command::ClaimSession {
+                client: client.clone(),
+                request: session(None, 60),
+            });
+            let epoch = cluster.state.owner(&client).unwrap().epoch;
+            let Command::Subscribe { mut request, .. } =
+                subscribe(name, epoch, group, QoS::AtLeastOnce)
+            else {
+                unreachable!();
+            };
+            request.subscription.filter = TopicFilter::in_tenant(tenant, group).unwrap();
+            let reply = cluster.run(Command::Subscribe { client, request });
+            assert!(matches!(reply, Reply::Subscribed { .. }));
+        }
+    }
+    let sessions = cluster.state.sessions_snapshot();
+    for tenant in tenants {
+        for (search, from, expected, total) in [
+            ("", "", "! $share/g/! $share/g/$x", 4),
+            ("", "$share/g/$", "$share/g/$x a", 4),
+            ("g/$X", "", "$share/g/$x", 1),
+            ("000001", "", "", 0),
+        ] {
+            let (page, found) = sessions.search(tenant, search, from, 3);
+            assert!(page.iter().all(|reader| reader.tenant() == tenant));
+            let names: Vec<_> = page.iter().map(ReaderId::plain_name).collect();
+            assert_eq!((names.join(" ").as_str(), found), (expected, total));
+        }
+        assert_eq!(sessions.count_in(tenant), 4);
+        let lagging = sessions.most_lagging(tenant, &[Offset::new(0)..Offset::new(8)], 9);
+        let owners: Vec<_> = lagging.iter().map(ReaderId::tenant).collect();
+        assert_eq!(owners, [tenant, tenant]);
+    }
 }

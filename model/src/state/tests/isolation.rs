@@ -133,7 +133,7 @@ fn clients_of_a_dead_node_have_no_owner_at_once_and_are_released_in_bounded_step
     assert_eq!(cluster.owner_of("z"), None);
     assert_eq!(cluster.state.owner_count(), 0);
     let owners = cluster.state.owners_snapshot();
-    let listed = owners.list(&Default::default(), ClientId::min_value(), 1);
+    let listed = owners.list(&Default::default(), "", 1);
     assert_eq!((listed.clients.len(), listed.total), (0, 0));
     assert_eq!(cluster.targets("t"), ["Log"]);
     for remaining in [2_500, 1_500, 500] {

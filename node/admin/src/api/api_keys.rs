@@ -37,6 +37,9 @@ pub struct ApiKeyInfo {
     pub created: String,
     /// Expiry time in RFC 3339 format; null if the key is valid until it is revoked.
     pub expires: Option<String>,
+    /// The tenant to which the key is confined; omitted if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
 }
 
 /// A newly created API key. This is the only response that contains the secret.
@@ -53,6 +56,9 @@ pub struct NewApiKey {
     pub role: AdminRole,
     /// Expiry time in RFC 3339 format; null if the key is valid until it is revoked.
     pub expires: Option<String>,
+    /// The tenant to which the key is confined; omitted if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
 }
 
 /// Request to create an API key.

@@ -22,7 +22,7 @@ pub struct AuditEntryInfo {
     /// Time in RFC 3339 format, according to the leader that committed the entry.
     pub time: String,
     /// The caller: `admin.sock`, `operator:NAME`, `oidc:NAME (SUBJECT)`, `key:ID (NAME)`, or a
-    /// component of the node.
+    /// component of the node. One that is confined to a tenant starts with `tenant:NAME/`.
     pub actor: String,
     /// The caller's IP address; null unless the request arrived over TCP.
     pub address: Option<String>,

@@ -9,7 +9,7 @@ use super::{AdminRole, Secret};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LoginRequest {
-    /// Name of the operator account.
+    /// Name of the operator account, or `TENANT:NAME` for one of a tenant.
     pub name: String,
     /// The account's password.
     #[schema(value_type = String)]
@@ -69,4 +69,7 @@ pub struct Identity {
     pub operator: Option<String>,
     /// When the key expires, in RFC 3339 format; null if it does not.
     pub expires: Option<String>,
+    /// The tenant to which the caller is confined; omitted if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
 }

@@ -47,7 +47,12 @@ pub struct ObjectSettings {
     pub name: Option<String>,
     /// The topic filters to capture, unless `sql` names them. For an MQTT source, its subscriptions.
     pub topics: Option<Vec<String>>,
-    /// Size limit, such as `1GB` (the default), or a JSON number of bytes.
+    /// Sinks only: capture the topics in every tenant. Only for the cluster's operator, in the
+    /// default tenant, and not with `stream`. Fixed after creation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub all_tenants: Option<bool>,
+    /// Size limit, such as `1GB` (the default), or a JSON number of bytes. In a tenant with a
+    /// storage quota, the default is at most a tenth of that.
     #[schema(value_type = Option<String>)]
     pub max_bytes: Option<SizeSetting>,
     /// Age at which a message is removed, or `off`. Default: `7d` for streams, otherwise `off`.
@@ -121,6 +126,9 @@ pub struct ObjectInfo {
     pub created: String,
     /// The topic filters that it captures.
     pub topics: Vec<String>,
+    /// Whether it is a sink that captures them in every tenant; omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_tenants: bool,
     /// Size limit, in bytes.
     pub max_bytes: u64,
     /// The lower limit, in bytes, at which the cores' disks hold it; null if `max_bytes` applies.
@@ -191,7 +199,8 @@ impl fmt::Display for PartitionState {
     }
 }
 
-/// The part of an object that one publisher holds. Names are cut to 256 bytes.
+/// The part of an object that one publisher holds. Names are cut to 256 bytes. In a sink over all
+/// tenants, those outside the default tenant are `TENANT:NAME`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PublisherShare {
     /// Its user name; null for an anonymous client, the broker and the admin API.
@@ -280,7 +289,8 @@ pub struct StreamPage {
     pub skipped: bool,
 }
 
-/// Selects stored messages. They must match each parameter that is given.
+/// Selects stored messages. They must match each parameter that is given. In a sink over all tenants,
+/// a user or client outside the default tenant is `TENANT:NAME`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct MessageSelector {
@@ -323,7 +333,8 @@ pub struct BulkResult {
 pub struct StoredMessagePage {
     /// The messages of each partition, in the order in which they were stored.
     pub messages: Vec<StoredMessageInfo>,
-    /// Total number of messages, including those that are not selected.
+    /// Total number of messages, including those that are not selected. In a cluster with tenants,
+    /// the delayed ones are counted for 2 seconds, so a very large number can be too low.
     pub total: u64,
     /// Size of the whole queue, or of all delayed messages, in bytes.
     pub bytes: u64,
@@ -343,6 +354,9 @@ pub struct StoredMessageInfo {
     pub id: Option<String>,
     /// When it was stored, in RFC 3339 format.
     pub time: String,
+    /// The tenant in which it was published; only in a sink over all tenants.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
     /// Topic name.
     pub topic: String,
     /// QoS with which it was published.
@@ -397,12 +411,24 @@ pub struct ApplyOptions {
 /// The changes that make the cluster match a file of declarations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ApplyPlan {
+    /// The versions of schemas that are added first; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schemas: Vec<PlannedSchema>,
     /// The changes, in the order in which they are made.
     pub changes: Vec<PlannedChange>,
     /// Number of declarations that were in effect already.
     pub unchanged: u64,
     /// Number of objects that are kept although the file does not declare them.
     pub undeclared: u64,
+}
+
+/// A new version of a schema.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PlannedSchema {
+    /// Its name.
+    pub name: String,
+    /// 1 for a new schema.
+    pub version: u32,
 }
 
 /// A change to one object.

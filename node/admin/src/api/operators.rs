@@ -8,12 +8,15 @@ use super::{AdminRole, Secret};
 /// An account that can log in to the admin API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct OperatorInfo {
-    /// Account ID, which is its name.
+    /// Account ID, with which the operator logs in: its name, or `TENANT:NAME`.
     pub id: String,
-    /// Name with which the operator logs in.
+    /// The operator's name.
     pub name: String,
     /// What the operator may do.
     pub role: AdminRole,
+    /// The tenant to which the operator is confined; omitted if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
 }
 
 /// Request to add an operator account.

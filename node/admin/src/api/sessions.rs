@@ -27,7 +27,7 @@ pub struct PersistentSessionInfo {
     /// client is connected or the session never expires.
     pub expires: Option<String>,
     /// Number of messages in the message log after the session's cursors, including those that do
-    /// not match its subscriptions.
+    /// not match its subscriptions. A key that is confined to a tenant gets only those that match.
     pub lag: u64,
     /// The unconsumed messages that match its subscriptions; null if they were not counted.
     pub backlog: Option<BacklogInfo>,

@@ -31,6 +31,10 @@ fn schema_path(name: &str) -> String {
     format!("/api/v1/schemas/{}", escape(name))
 }
 
+fn tenant_path(name: &str) -> String {
+    format!("/api/v1/tenants/{}", escape(name))
+}
+
 fn with_test_options(path: String, test: TestOptions) -> String {
     with_parameters(path, &[("no_test", test.no_test.then_some("true"))])
 }
@@ -374,6 +378,33 @@ impl AdminClient {
     /// Returns the running or most recent `join` or `leave`, if any.
     pub async fn operation(&self) -> Result<Option<Operation>, ClientError> {
         self.get("/api/v1/node/operation").await
+    }
+
+    pub async fn create_tenant(&self, request: &TenantRequest) -> Result<TenantInfo, ClientError> {
+        self.post("/api/v1/tenants", request).await
+    }
+
+    pub async fn list_tenants(&self, page: &PageRequest) -> Result<TenantPage, ClientError> {
+        self.get(&paged("/api/v1/tenants", page)).await
+    }
+
+    pub async fn tenant(&self, name: &str) -> Result<TenantInfo, ClientError> {
+        self.get(&tenant_path(name)).await
+    }
+
+    pub async fn update_tenant(
+        &self,
+        name: &str,
+        request: &TenantRequest,
+    ) -> Result<TenantInfo, ClientError> {
+        let body = serde_json::to_vec(request).map_err(|error| self.invalid_response(error))?;
+        self.call(Method::PATCH, &tenant_path(name), body, WRITE_TIMEOUT)
+            .await
+    }
+
+    /// Returns when the deletion has begun. It has ended when the tenant is no longer found.
+    pub async fn delete_tenant(&self, name: &str) -> Result<TenantInfo, ClientError> {
+        self.delete(&tenant_path(name)).await
     }
 
     pub async fn add_operator(&self, request: &NewOperator) -> Result<OperatorInfo, ClientError> {

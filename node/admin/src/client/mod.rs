@@ -14,7 +14,7 @@ use hyper::body::Bytes;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use hyper::{Method, Request, StatusCode, Uri};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use quorate_outbound::{Body, HttpClient, HttpError, Proxies, TlsOptions};
+use quorate_outbound::{Body, HttpClient, HttpError, Proxies, Reach, TlsOptions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -57,6 +57,7 @@ pub struct AdminClient {
     api_key: Option<Secret>,
     ca: Option<PathBuf>,
     is_forced: bool,
+    tenant: Option<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -90,6 +91,7 @@ impl AdminClient {
             api_key: None,
             ca: None,
             is_forced: false,
+            tenant: None,
         }
     }
 
@@ -104,6 +106,13 @@ impl AdminClient {
     #[must_use]
     pub fn with_ca(mut self, file: impl Into<PathBuf>) -> Self {
         self.ca = Some(file.into());
+        self
+    }
+
+    /// Makes every request act on this tenant. The node refuses those that concern the cluster.
+    #[must_use]
+    pub fn with_tenant(mut self, tenant: Option<String>) -> Self {
+        self.tenant = tenant;
         self
     }
 
@@ -217,7 +226,12 @@ impl AdminClient {
         time_limit: Duration,
         sink: Option<Sink<'_>>,
     ) -> Result<RawResponse, ClientError> {
-        let path = with_parameters(path, &[("force", self.is_forced.then_some("true"))]);
+        let is_probe = !path.starts_with("/api/");
+        let parameters = [
+            ("force", self.is_forced.then_some("true")),
+            ("tenant", self.tenant.as_deref().filter(|_| !is_probe)),
+        ];
+        let path = with_parameters(path, &parameters);
         let mut request = Request::builder()
             .method(method)
             .uri(path)
@@ -246,7 +260,7 @@ impl AdminClient {
             Target::Tcp(url) => {
                 let url = Uri::try_from(url.to_string()).map_err(usage_error)?;
                 let tls = TlsOptions::from_files(self.ca.as_deref(), None);
-                HttpClient::new(&url, &tls, &Proxies::from_env()).map_err(usage_error)
+                HttpClient::new(&url, &tls, &Proxies::from_env(), Reach::Any).map_err(usage_error)
             }
         }
     }

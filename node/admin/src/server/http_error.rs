@@ -86,7 +86,9 @@ impl HttpError {
 impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         let code = self.problem.code;
-        let mut response = (self.status, Json(self.problem)).into_response();
+        let mut response = (self.status, Json(&self.problem)).into_response();
+        // For `Backend::present`.
+        response.extensions_mut().insert(self.problem);
         let headers = response.headers_mut();
         if code == Code::TryAgain {
             headers.insert(RETRY_AFTER, HeaderValue::from(self.retry_after_s));

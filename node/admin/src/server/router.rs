@@ -12,10 +12,13 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::http_error::HttpError;
+use super::tenancy::Tenancy;
+use crate::api::TenantParam;
 use crate::problem::{Discards, Problem};
 
 /// These paths, those of logins and the console's files are the only ones that need no key.
-pub(super) const PROBE_PATHS: [&str; 3] = ["/livez", "/readyz", "/metrics"];
+pub(super) const PROBE_PATHS: [&str; 3] = ["/livez", "/readyz", METRICS_PATH];
+pub(super) const METRICS_PATH: &str = "/metrics";
 pub const LOGIN_PATH: &str = "/api/v1/login";
 pub const OIDC_PATH: &str = "/api/v1/login/oidc";
 const LOGIN_PATHS: [&str; 4] = [
@@ -39,7 +42,7 @@ pub fn is_login_path(path: &str) -> bool {
 )]
 struct ApiDoc;
 
-pub(super) fn router(handlers: OpenApiRouter) -> Router {
+pub(super) fn router(handlers: OpenApiRouter) -> (Router, Tenancy) {
     let (router, openapi) = OpenApiRouter::<Bytes>::with_openapi(ApiDoc::openapi())
         .routes(routes!(openapi_json))
         .merge(handlers.with_state(()))
@@ -47,10 +50,11 @@ pub(super) fn router(handlers: OpenApiRouter) -> Router {
     // Serialisation cannot fail: the document is built from our own types.
     let mut openapi = serde_json::to_value(openapi).unwrap_or_default();
     describe_access_control(&mut openapi);
-    router
+    let router = router
         .fallback(async || HttpError::unknown_path())
         .method_not_allowed_fallback(async || HttpError::method_not_allowed())
-        .with_state(Bytes::from(openapi.to_string()))
+        .with_state(Bytes::from(openapi.to_string()));
+    (router, Tenancy::new(&openapi))
 }
 
 /// Adds the Bearer scheme, and the errors that follow from an operation's method and path.
@@ -102,6 +106,7 @@ fn describe_access_control(openapi: &mut Value) {
     get,
     path = "/api/v1/openapi.json",
     tag = "api",
+    params(TenantParam),
     responses((status = OK, description = "OpenAPI 3.1", content_type = "application/json"))
 )]
 async fn openapi_json(State(document): State<Bytes>) -> Response {

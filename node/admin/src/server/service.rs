@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Request};
 use axum::http::header::{
@@ -18,6 +17,7 @@ use axum::http::header::{
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
+use axum::{Json, Router};
 use futures::future::BoxFuture;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
@@ -26,10 +26,11 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::body::{discard_body, is_import, read_import};
 use super::http_error::{HttpError, MAX_BODY_BYTES};
-use super::router::{PROBE_PATHS, is_login_path, router};
+use super::router::{METRICS_PATH, PROBE_PATHS, is_login_path, router};
+use super::tenancy::{self, Tenancy};
 use crate::api::{
     AdminRole, Code, DiscardOptions, Identity, MAX_ACCESS_TEXT_BYTES, Problem, Secret,
-    TOPIC_TREE_PATH,
+    TOPIC_TREE_PATH, TenantParam,
 };
 
 /// Each import is held in memory while its handler runs.
@@ -90,6 +91,17 @@ pub trait Backend: Send + Sync + 'static {
         head: &'a Parts,
     ) -> BoxFuture<'a, Result<Identity, Problem>>;
 
+    /// Adds to `head` what its handler needs to act on `tenant`, to which the caller is entitled.
+    /// Fails if there is no such tenant.
+    fn enter_tenant(&self, _tenant: &TenantParam, _head: &mut Parts) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    /// Rewords every error before it is sent.
+    fn present(&self, problem: Problem) -> Problem {
+        problem
+    }
+
     /// Whether the node is out of contact with a quorum, so that its state may be outdated.
     fn is_stale(&self) -> bool {
         false
@@ -97,6 +109,11 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Whether this node checks a key for the request even if it arrives on `admin.sock`.
     fn needs_key_on_socket(&self, _head: &Parts) -> bool {
+        false
+    }
+
+    /// Whether `key` is one of a tenant. It need not be valid.
+    fn is_confined(&self, _key: &Secret) -> bool {
         false
     }
 
@@ -130,6 +147,7 @@ impl Trust {
 #[derive(Clone)]
 pub struct AdminService {
     router: Router,
+    tenancy: Arc<Tenancy>,
     backend: Arc<dyn Backend>,
     imports: Arc<Semaphore>,
     changes: Arc<Semaphore>,
@@ -137,8 +155,10 @@ pub struct AdminService {
 
 impl AdminService {
     pub fn new(handlers: OpenApiRouter, backend: Arc<dyn Backend>) -> Self {
+        let (router, tenancy) = router(handlers);
         Self {
-            router: router(handlers),
+            router,
+            tenancy: Arc::new(tenancy),
             backend,
             imports: Arc::new(Semaphore::new(MAX_CONCURRENT_IMPORTS)),
             changes: Arc::new(Semaphore::new(MAX_CONCURRENT_CHANGES)),
@@ -149,6 +169,11 @@ impl AdminService {
         let has_key = request.headers().contains_key(AUTHORIZATION);
         let result = self.dispatch(peer, request).await;
         let mut response = result.unwrap_or_else(IntoResponse::into_response);
+        if let Some(problem) = response.extensions_mut().remove::<Problem>() {
+            let presented = Json(self.backend.present(problem)).into_response();
+            *response.body_mut() = presented.into_body();
+            response.headers_mut().remove(CONTENT_LENGTH);
+        }
         // Responses may contain keys or join tokens, and none is worth caching.
         let no_store = HeaderValue::from_static("no-store");
         let headers = response.headers_mut();
@@ -193,6 +218,7 @@ impl AdminService {
         let must_finish = is_known && is_audited && !is_import(&head);
         let limit = DefaultBodyLimit::max(body_limit(&head));
         head.extensions.insert(peer);
+        remove_parameter(&mut head.uri, tenancy::PARAMETER)?;
         let options = take_discard_options(&mut head.uri)?;
         head.extensions.insert(options);
         let mut request = Request::from_parts(head, body);
@@ -222,6 +248,10 @@ impl AdminService {
         if head.method == Method::OPTIONS && PROBE_PATHS.contains(&head.uri.path()) {
             head.method = Method::GET;
         }
+        // The console keeps the selected tenant in its own address, and reads it from there.
+        if is_console(head) {
+            remove_parameter(&mut head.uri, tenancy::PARAMETER)?;
+        }
         if self.needs_key(peer, head) {
             let key = bearer_token(&head.headers).ok_or_else(missing_key)?;
             let identity = self.backend.authenticate(key, head).await?;
@@ -238,22 +268,51 @@ impl AdminService {
                 head.headers
                     .insert(STALE_HEADER, HeaderValue::from_static("true"));
             }
+        } else if head.uri.path() == METRICS_PATH && *peer != Peer::Socket {
+            self.identify_scraper(head).await;
         }
+        let tenant = self.tenancy.select(head, is_public(head))?;
+        self.backend.enter_tenant(&tenant, head)?;
+        head.extensions.insert(tenant);
         check_body_headers(head)?;
         Ok(self.backend.should_forward(peer, head)?)
     }
 
-    fn needs_key(&self, peer: &Peer, head: &Parts) -> bool {
-        let path = head.uri.path();
-        // The console's files hold no data. It logs in and calls the API like any other client.
-        let is_console = is_read(head) && (path == "/" || path.starts_with("/console/"));
-        let is_public = PROBE_PATHS.contains(&path) || is_login_path(path) || is_console;
-        match peer {
-            Peer::Socket => self.backend.needs_key_on_socket(head),
-            Peer::Tcp(_) => !is_public,
-            Peer::Forwarded { .. } => !is_public && !is_open_to_members(head),
+    /// A key that cannot be confirmed counts as none, so that a scrape works without a quorum, and
+    /// with a token that the scraper sends to all its targets.
+    async fn identify_scraper(&self, head: &mut Parts) {
+        let Some(key) = bearer_token(&head.headers) else {
+            return;
+        };
+        let identity = self.backend.authenticate(key, head).await;
+        if let Ok(identity) = identity {
+            head.extensions.insert(identity);
         }
     }
+
+    fn needs_key(&self, peer: &Peer, head: &Parts) -> bool {
+        match peer {
+            Peer::Socket => {
+                // Whoever presents a tenant's key means to act in that tenant.
+                let key = bearer_token(&head.headers).filter(|_| !is_public(head));
+                key.is_some_and(|key| self.backend.is_confined(&key))
+                    || self.backend.needs_key_on_socket(head)
+            }
+            Peer::Tcp(_) => !is_public(head),
+            Peer::Forwarded { .. } => !is_public(head) && !is_open_to_members(head),
+        }
+    }
+}
+
+fn is_public(head: &Parts) -> bool {
+    let path = head.uri.path();
+    // The console's files hold no data. It logs in and calls the API like any other client.
+    PROBE_PATHS.contains(&path) || is_login_path(path) || is_console(head)
+}
+
+fn is_console(head: &Parts) -> bool {
+    let path = head.uri.path();
+    is_read(head) && (path == "/" || path.starts_with("/console/"))
 }
 
 fn is_read(head: &Parts) -> bool {
@@ -279,16 +338,27 @@ fn needs_admin(head: &Parts) -> bool {
 /// Removes `force` from the query, so that handlers can reject unknown parameters.
 fn take_discard_options(uri: &mut Uri) -> Result<DiscardOptions, Problem> {
     let pairs = uri.query().unwrap_or_default().split('&');
-    let (own, others): (Vec<&str>, Vec<&str>) = pairs.partition(|pair| pair.starts_with("force="));
+    let own: Vec<&str> = pairs.filter(|pair| pair.starts_with("force=")).collect();
     let force = match own[..] {
         [] => return Ok(DiscardOptions::default()),
         ["force=true"] => true,
         ["force=false"] => false,
         _ => return Err(Problem::usage("`force` must be either true or false")),
     };
+    remove_parameter(uri, "force")?;
+    Ok(DiscardOptions { force })
+}
+
+fn remove_parameter(uri: &mut Uri, name: &str) -> Result<(), Problem> {
+    let prefix = format!("{name}=");
+    let pairs = uri.query().unwrap_or_default().split('&');
+    let (own, others): (Vec<&str>, Vec<&str>) = pairs.partition(|pair| pair.starts_with(&prefix));
+    if own.is_empty() {
+        return Ok(());
+    }
     let remainder = format!("{}?{}", uri.path(), others.join("&"));
     *uri = Uri::try_from(remainder).map_err(Problem::usage)?;
-    Ok(DiscardOptions { force })
+    Ok(())
 }
 
 fn bearer_token(headers: &HeaderMap) -> Option<Secret> {

@@ -3,15 +3,17 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use quorate_admin::api::{BanInfo, BanPage, BanRequest, Code, Problem};
+use quorate_admin::api::{BanInfo, BanPage, BanRequest, Code, Problem, TenantParam};
 use quorate_admin::{JsonBody, PageRequest, PathParam};
 use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::cluster::clock::ClockOffset;
+use quorate_model::ids::TenantId;
 use quorate_model::state::command::Command;
 use utoipa_axum::routes;
 
 use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, Router};
+use crate::admin::scope::Scope;
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -24,17 +26,23 @@ pub(super) fn router() -> Router {
     get,
     path = "/api/v1/bans",
     tag = "clients",
-    params(PageRequest),
+    params(PageRequest, TenantParam),
     responses((status = OK, body = BanPage), Problem)
 )]
-async fn list_bans(State(node): HandlerState, page: PageRequest) -> Result<Json<BanPage>, Problem> {
-    let from = page.from.as_deref().map(parse_subject).transpose()?;
+async fn list_bans(
+    State(node): HandlerState,
+    scope: Scope,
+    page: PageRequest,
+) -> Result<Json<BanPage>, Problem> {
+    let tenant = scope.tenant;
+    let from = page.from.as_deref().map(|text| parse_subject(tenant, text));
+    let from = from.transpose()?;
     let mut bans = Vec::new();
     let mut total = 0;
     node.cluster.view(|view| {
         let now = node.cluster.clock().now();
         let active_bans = |from| {
-            view.bans_from(from)
+            view.bans_of(tenant, from)
                 .filter(|(_, ban)| !ban.has_expired(now))
         };
         let entries = active_bans(from.as_ref()).take(page.limit as usize + 1);
@@ -48,19 +56,23 @@ async fn list_bans(State(node): HandlerState, page: PageRequest) -> Result<Json<
 }
 
 /// Ban a client ID, user, IP address or address range, and disconnect the matching clients.
+///
+/// A ban on an address in the default tenant applies to the clients of all tenants.
 #[utoipa::path(
     post,
     path = "/api/v1/bans",
     tag = "clients",
+    params(TenantParam),
     request_body = BanRequest,
     responses((status = NO_CONTENT, description = "The ban applies to all nodes"), Problem)
 )]
 async fn ban(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
     JsonBody(request): JsonBody<BanRequest>,
 ) -> Result<StatusCode, Problem> {
-    let subject = parse_subject(&request.subject)?;
+    let subject = parse_subject(scope.tenant, &request.subject)?;
     let now = node.cluster.clock().now();
     let until = request
         .ttl_s
@@ -78,15 +90,16 @@ async fn ban(
     delete,
     path = "/api/v1/bans/{subject}",
     tag = "clients",
-    params(("subject" = String, Path, description = "As shown in the list of bans")),
+    params(("subject" = String, Path, description = "As shown in the list of bans"), TenantParam),
     responses((status = NO_CONTENT, description = "Ban removed"), Problem)
 )]
 async fn unban(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
     PathParam(text): PathParam<String>,
 ) -> Result<StatusCode, Problem> {
-    let subject = parse_subject(&text)?;
+    let subject = parse_subject(scope.tenant, &text)?;
     // The `Unban` command succeeds even if there is no such ban, so check here in order to tell the
     // operator.
     let mut is_banned = false;
@@ -110,7 +123,7 @@ fn ban_info(subject: &BanSubject, ban: &Ban, offset: ClockOffset) -> BanInfo {
     }
 }
 
-fn parse_subject(text: &str) -> Result<BanSubject, Problem> {
-    let subject = text.parse::<BanSubject>();
+fn parse_subject(tenant: TenantId, text: &str) -> Result<BanSubject, Problem> {
+    let subject = BanSubject::in_tenant(tenant, text);
     subject.map_err(|error| Problem::usage(format!("{text:?}: {error}")))
 }

@@ -9,12 +9,12 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
     ClientFilter, ClientInfo, ClientKicked, ClientPage, Code, DisconnectInfo, DisconnectList,
-    PendingMessage, Problem, Rate, SessionInfo,
+    PendingMessage, Problem, Rate, SessionInfo, TenantParam,
 };
 use quorate_admin::{PageRequest, PathParam, QueryParams};
 use quorate_broker::{ClientReport, Disconnect};
 use quorate_model::cluster::member::Member;
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, TenantId};
 use quorate_model::object::subscribed_filter;
 use quorate_model::protocol::control::{
     ClientReports, ClientSelector, ControlRequest, ControlResponse,
@@ -23,6 +23,7 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::ClusterState;
 use quorate_model::state::reply::Rejection;
+use quorate_model::tenant;
 use quorate_mqtt::session;
 use serde::Deserialize;
 use utoipa_axum::routes;
@@ -32,6 +33,7 @@ use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::members::Query;
 use crate::admin::problems::{UNKNOWN_CLIENT_HINT, from_rejection, unexpected_response};
+use crate::admin::scope::Scope;
 use crate::admin::search::Search;
 
 const KICK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,16 +52,17 @@ pub(super) fn router() -> Router {
     get,
     path = "/api/v1/clients",
     tag = "clients",
-    params(ClientFilter, PageRequest),
+    params(ClientFilter, PageRequest, TenantParam),
     responses((status = OK, body = ClientPage), Problem)
 )]
 async fn list_clients(
     State(node): HandlerState,
+    scope: Scope,
     Search { search }: Search,
     QueryParams(filter): QueryParams<ClientFilter>,
     page: PageRequest,
 ) -> Result<Json<ClientPage>, Problem> {
-    let from = page.from.clone().unwrap_or_default();
+    let from = page.from.as_deref().unwrap_or_default();
     let owner = filter
         .node
         .map(|name| node.members.find(&name))
@@ -69,10 +72,10 @@ async fn list_clients(
         node: owner.map(|member| member.id),
         is_connected: filter.connected,
     };
-    let mut owners = fetch_owners(&node, selector, from, page.limit + 1).await?;
-    let next = page.truncate(&mut owners.clients, |(client, _)| client.to_string());
+    let mut owners = fetch_owners(&node, scope.tenant, selector, from, page.limit + 1).await?;
+    let next = page.truncate(&mut owners.clients, |(client, _)| client.plain().to_owned());
     Ok(Json(ClientPage {
-        clients: describe(&node, &owners.clients, false).await,
+        clients: describe(&node, scope.tenant, &owners.clients, false).await,
         total: owners.total,
         next,
     }))
@@ -83,17 +86,20 @@ async fn list_clients(
     get,
     path = "/api/v1/clients/{id}",
     tag = "clients",
-    params(("id" = String, Path, description = "MQTT client ID")),
+    params(("id" = String, Path, description = "MQTT client ID"), TenantParam),
     responses((status = OK, body = ClientInfo), Problem)
 )]
 pub(super) async fn show_client(
     State(node): HandlerState,
+    scope: Scope,
     PathParam(id): PathParam<String>,
 ) -> Result<Json<ClientInfo>, Problem> {
-    // Fetch the first client ID at or after `id`, and keep it only if it is `id` itself.
-    let mut owners = fetch_owners(&node, ClientSelector::default(), id.clone(), 1).await?;
-    owners.clients.retain(|(client, _)| client.as_str() == id);
-    let client = describe(&node, &owners.clients, true).await.pop();
+    let mut owners = fetch_owners(&node, scope.tenant, ClientSelector::default(), &id, 1).await?;
+    // A core of release 0.3 returns the next client if there is none with this ID.
+    owners.clients.retain(|(client, _)| client.plain() == id);
+    let client = describe(&node, scope.tenant, &owners.clients, true)
+        .await
+        .pop();
     client.map(Json).ok_or_else(|| {
         Problem::new(Code::NotFound, format!("no client with ID {id:?}"))
             .with_hint(UNKNOWN_CLIENT_HINT)
@@ -105,7 +111,7 @@ pub(super) async fn show_client(
     delete,
     path = "/api/v1/clients/{id}",
     tag = "clients",
-    params(("id" = String, Path, description = "MQTT client ID")),
+    params(("id" = String, Path, description = "MQTT client ID"), TenantParam),
     responses(
         (status = NO_CONTENT, description = "The client is disconnected"),
         Problem
@@ -113,10 +119,11 @@ pub(super) async fn show_client(
 )]
 async fn kick_client(
     node: HandlerState,
+    scope: Scope,
     caller: Caller,
     PathParam(id): PathParam<String>,
 ) -> Result<StatusCode, Problem> {
-    disconnect(&node, &caller, id).await?;
+    disconnect(&node, scope.tenant, &caller, id).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -130,7 +137,7 @@ struct ClientQuery {
 /// Get one MQTT client. Unlike a path, the query can hold the IDs `.` and `..`.
 #[utoipa::path(
     get, path = "/api/v1/client", tag = "clients",
-    params(ClientQuery),
+    params(ClientQuery, TenantParam),
     responses(
         (status = OK, body = ClientInfo),
         (status = NOT_FOUND, description = "No such client", body = Problem),
@@ -139,15 +146,16 @@ struct ClientQuery {
 )]
 async fn show_client_by_query(
     node: HandlerState,
+    scope: Scope,
     QueryParams(query): QueryParams<ClientQuery>,
 ) -> Result<Json<ClientInfo>, Problem> {
-    show_client(node, PathParam(query.id)).await
+    show_client(node, scope, PathParam(query.id)).await
 }
 
 /// Disconnect a client, and keep its session. The query can hold any ID.
 #[utoipa::path(
     delete, path = "/api/v1/client", tag = "clients",
-    params(ClientQuery),
+    params(ClientQuery, TenantParam),
     responses(
         (status = NO_CONTENT, description = "The client is disconnected"),
         (status = NOT_FOUND, description = "No such client", body = Problem),
@@ -156,10 +164,11 @@ async fn show_client_by_query(
 )]
 async fn kick_client_by_query(
     node: HandlerState,
+    scope: Scope,
     caller: Caller,
     QueryParams(query): QueryParams<ClientQuery>,
 ) -> Result<StatusCode, Problem> {
-    kick_client(node, caller, PathParam(query.id)).await
+    kick_client(node, scope, caller, PathParam(query.id)).await
 }
 
 /// Disconnect a client, keep its session, and report whether it was connected.
@@ -167,7 +176,7 @@ async fn kick_client_by_query(
 /// Prefer this to DELETE, with which release 0.3 discards the session.
 #[utoipa::path(
     post, path = "/api/v1/client/kick", tag = "clients",
-    params(ClientQuery),
+    params(ClientQuery, TenantParam),
     responses(
         (status = OK, body = ClientKicked),
         (status = NOT_FOUND, description = "No such client", body = Problem),
@@ -176,16 +185,23 @@ async fn kick_client_by_query(
 )]
 async fn kick(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
     QueryParams(query): QueryParams<ClientQuery>,
 ) -> Result<Json<ClientKicked>, Problem> {
-    let was_connected = disconnect(&node, &caller, query.id).await?;
+    let was_connected = disconnect(&node, scope.tenant, &caller, query.id).await?;
     Ok(Json(ClientKicked { was_connected }))
 }
 
 /// Has the client's node close its connection. Returns whether there was one.
-async fn disconnect(node: &LocalNode, caller: &Caller, id: String) -> Result<bool, Problem> {
-    let client = ClientId::new(id.as_str()).map_err(Problem::usage)?;
+async fn disconnect(
+    node: &LocalNode,
+    tenant: TenantId,
+    caller: &Caller,
+    id: String,
+) -> Result<bool, Problem> {
+    let client = ClientId::in_tenant(tenant, &id).map_err(Problem::usage)?;
+    let target = client.to_string();
     let copy = |state: &ClusterState| (state.sessions_snapshot(), state.owners_snapshot());
     let (sessions, owners) = node.read(copy).await?;
     let owner = owners.node_of(&client);
@@ -197,8 +213,8 @@ async fn disconnect(node: &LocalNode, caller: &Caller, id: String) -> Result<boo
         (Some(owner), _) => owner,
     };
     // Audited first, because the kick can take effect without a response.
-    node.audit(caller, "client.kick", id.clone()).await;
-    let query = Query::Kick { client: id };
+    node.audit(caller, "client.kick", target).await;
+    let query = Query::Kick { client: id }.in_tenant(tenant);
     let response = node
         .members
         .ask_once::<bool>(owner, &query, KICK_TIMEOUT)
@@ -213,8 +229,12 @@ async fn disconnect(node: &LocalNode, caller: &Caller, id: String) -> Result<boo
     })
 }
 
-pub(in crate::admin) async fn kick_locally(node: &LocalNode, id: String) -> Result<bool, Problem> {
-    let client = ClientId::new(id).map_err(Problem::usage)?;
+pub(in crate::admin) async fn kick_locally(
+    node: &LocalNode,
+    tenant: TenantId,
+    id: &str,
+) -> Result<bool, Problem> {
+    let client = ClientId::in_tenant(tenant, id).map_err(Problem::usage)?;
     Ok(node.broker()?.kick(client).await)
 }
 
@@ -230,29 +250,36 @@ struct DisconnectQuery {
 /// List recent disconnects and refused connections, newest first. Each node keeps 10,000 of each.
 #[utoipa::path(
     get, path = "/api/v1/disconnects", tag = "clients",
-    params(DisconnectQuery),
+    params(DisconnectQuery, TenantParam),
     responses((status = OK, body = DisconnectList), Problem)
 )]
 async fn list_disconnects(
     State(node): HandlerState,
+    scope: Scope,
     QueryParams(DisconnectQuery { client, limit }): QueryParams<DisconnectQuery>,
 ) -> Result<Json<DisconnectList>, Problem> {
     let limit = PageRequest::check_limit(limit.unwrap_or(PageRequest::DEFAULT_LIMIT))?;
-    client
-        .as_deref()
-        .map(ClientId::new)
-        .transpose()
-        .map_err(Problem::usage)?;
-    Ok(Json(recent_disconnects(&node, client, limit).await))
+    parse_client(scope.tenant, client.as_deref())?;
+    let list = recent_disconnects(&node, scope.tenant, client, limit).await;
+    Ok(Json(list))
+}
+
+pub(super) fn parse_client(
+    tenant: TenantId,
+    id: Option<&str>,
+) -> Result<Option<ClientId>, Problem> {
+    let client = id.map(|id| ClientId::in_tenant(tenant, id));
+    client.transpose().map_err(Problem::usage)
 }
 
 pub(super) async fn recent_disconnects(
     node: &LocalNode,
+    tenant: TenantId,
     client: Option<String>,
     limit: u32,
 ) -> DisconnectList {
     let members = &node.members;
-    let query = Query::Disconnects { client, limit };
+    let query = Query::Disconnects { client, limit }.in_tenant(tenant);
     let responses = members
         .ask_all::<Vec<DisconnectInfo>>(members.serving(), |_| query.clone())
         .await;
@@ -269,16 +296,21 @@ pub(super) async fn recent_disconnects(
     }
 }
 
-/// Fetches up to `limit` client IDs, starting at `from`, and the node that owns each.
+/// Fetches up to `limit` client IDs, starting at the plain ID `from`, and the node that owns each.
 async fn fetch_owners(
     node: &LocalNode,
+    tenant: TenantId,
     selector: ClientSelector,
-    from: String,
+    from: &str,
     limit: u32,
 ) -> Result<ClientReports, Problem> {
+    // The core lists the tenant that the prefix names.
+    if tenant::is_qualified(from) {
+        return Err(Problem::usage(format!("{from:?} is not a client ID")));
+    }
     let request = ControlRequest::Clients {
         selector: Box::new(selector),
-        from,
+        from: tenant.qualify(from).into_owned(),
         limit,
     };
     match node.call_any_core(request).await? {
@@ -291,19 +323,24 @@ async fn fetch_owners(
 /// returned without details.
 async fn describe(
     node: &LocalNode,
+    tenant: TenantId,
     clients: &[(ClientId, NodeId)],
     include_details: bool,
 ) -> Vec<ClientInfo> {
     let mut by_owner = BTreeMap::<NodeId, Vec<String>>::new();
     for (client, owner) in clients {
-        by_owner.entry(*owner).or_default().push(client.to_string());
+        let ids = by_owner.entry(*owner).or_default();
+        ids.push(client.plain().to_owned());
     }
     let owners = node
         .members
         .select(|member| by_owner.contains_key(&member.id));
-    let query = |owner: &Member| Query::Clients {
-        ids: by_owner[&owner.id].clone(),
-        include_details,
+    let query = |owner: &Member| {
+        let query = Query::Clients {
+            ids: by_owner[&owner.id].clone(),
+            include_details,
+        };
+        query.in_tenant(tenant)
     };
     let responses = node
         .members
@@ -316,16 +353,17 @@ async fn describe(
         .collect();
     let node_name = node.node_names();
     let to_info = |(client, owner): &(ClientId, NodeId)| ClientInfo {
-        id: client.to_string(),
+        id: client.plain().to_owned(),
         node: node_name(*owner),
-        session: sessions.remove(client.as_str()),
+        session: sessions.remove(client.plain()),
     };
     clients.iter().map(to_info).collect()
 }
 
 pub(in crate::admin) async fn local_clients(
     node: &LocalNode,
-    ids: Vec<String>,
+    tenant: TenantId,
+    ids: &[String],
     include_details: bool,
 ) -> Result<Vec<(String, SessionInfo)>, Problem> {
     let limit = if include_details {
@@ -334,31 +372,29 @@ pub(in crate::admin) async fn local_clients(
         PageRequest::MAX_LIMIT as usize
     };
     let clients = ids
-        .into_iter()
+        .iter()
         .take(limit)
-        .flat_map(ClientId::new)
+        .flat_map(|id| ClientId::in_tenant(tenant, id))
         .collect();
     let reports = node.broker()?.describe(clients, include_details).await;
     Ok(reports
         .iter()
-        .map(|report| (report.client.to_string(), session_info(report)))
+        .map(|report| (report.client.plain().to_owned(), session_info(report)))
         .collect())
 }
 
 pub(in crate::admin) fn local_disconnects(
     node: &LocalNode,
-    client: Option<String>,
+    tenant: TenantId,
+    client: Option<&str>,
     limit: u32,
 ) -> Result<Vec<DisconnectInfo>, Problem> {
-    let client = client
-        .map(ClientId::new)
-        .transpose()
-        .map_err(Problem::usage)?;
+    let client = parse_client(tenant, client)?;
     let broker = node.broker()?;
-    let disconnects = broker.disconnects(client.as_ref(), limit as usize);
-    let refusals = broker.refusals(client.as_ref(), limit as usize);
+    let disconnects = broker.disconnects(tenant, client.as_ref(), limit as usize);
+    let refusals = broker.refusals(tenant, client.as_ref(), limit as usize);
     let to_info = |disconnect: Disconnect| DisconnectInfo {
-        client: disconnect.client.to_string(),
+        client: disconnect.client.plain().to_owned(),
         node: node.config.node.name.to_string(),
         address: disconnect.address.to_string(),
         time: disconnect.time.rfc3339(),
@@ -368,14 +404,15 @@ pub(in crate::admin) fn local_disconnects(
     };
     let mut entries: Vec<_> = disconnects.into_iter().map(to_info).collect();
     for (time, refused) in refusals {
+        let client = refused.client.unwrap_or_default();
         entries.push(DisconnectInfo {
-            client: refused.client.unwrap_or_default(),
+            client: tenant::plain(&client).to_owned(),
             node: node.config.node.name.to_string(),
             address: refused.address.to_string(),
             time: time.rfc3339(),
             epoch: 0,
             reason: refused.cause.name().to_owned(),
-            refusal: Some(refused.detail),
+            refusal: Some(tenant::without_prefixes(&refused.detail).into_owned()),
         });
     }
     Ok(entries)
@@ -394,7 +431,7 @@ pub(super) fn session_info(report: &ClientReport) -> SessionInfo {
         // Only a connected client has a remote address.
         connected: report.address.is_some(),
         address: report.address.map(|address| address.to_string()),
-        user: report.user.as_ref().map(ToString::to_string),
+        user: report.user.as_ref().map(|user| user.plain().to_owned()),
         protocol: report.negotiated.version.to_string(),
         keepalive_timeout_s: report.negotiated.keep_alive_timeout_ms / 1_000,
         expiry_s: report.expiry_s,
@@ -425,7 +462,7 @@ fn pending_message(pending: &session::PendingMessage) -> PendingMessage {
             .to_owned(),
         packet_id: pending.awaiting.map(|(id, _)| id.get()),
         qos: pending.qos as u8,
-        topic: message.map(|message| message.topic().to_owned()),
+        topic: message.map(|message| tenant::plain(message.topic()).to_owned()),
         size: message.map(|message| message.payload().len() as u64),
     }
 }

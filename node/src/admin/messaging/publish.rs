@@ -8,8 +8,8 @@ use axum::Json;
 use axum::extract::State;
 use futures::future::join_all;
 use quorate_admin::JsonBody;
-use quorate_admin::api::{Code, Problem, PublishRequest, Published};
-use quorate_model::ids::Timestamp;
+use quorate_admin::api::{Code, Problem, PublishRequest, Published, TenantParam};
+use quorate_model::ids::{TenantId, Timestamp};
 use quorate_model::object::DelayedTopic;
 use quorate_model::retained::QoS;
 use quorate_model::text;
@@ -23,10 +23,12 @@ use quorate_mqtt::reason::ReasonCode;
 use tokio::time::{sleep, timeout};
 use utoipa_axum::routes;
 
+use crate::admin::access::{check_plain, local_policy};
 use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::members::Query;
 use crate::admin::publish_tally::{AuditedMessage, PERIOD};
+use crate::admin::scope::Scope;
 
 /// Long enough for a failed node to be marked down.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -38,16 +40,18 @@ pub(super) fn router() -> Router {
 /// Publish a message. The audit log records its topic, QoS, retain flag and size.
 #[utoipa::path(
     post, path = "/api/v1/publish", tag = "tools",
+    params(TenantParam),
     request_body = PublishRequest,
     responses((status = OK, body = Published), Problem)
 )]
 async fn publish(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
     JsonBody(request): JsonBody<PublishRequest>,
 ) -> Result<Json<Published>, Problem> {
     let size = request.payload_encoding.decode(&request.payload)?.len();
-    let result = publish_on_any_node(&node, &request).await;
+    let result = publish_on_any_node(&node, scope.tenant, &request).await;
     // After any other error, the message may still have reached subscribers.
     let is_refused = |problem: &Problem| matches!(problem.code, Code::Usage | Code::Conflict);
     if !result.as_ref().is_err_and(is_refused) {
@@ -80,10 +84,11 @@ pub(crate) async fn flush_publish_audit(node: &LocalNode) {
 
 async fn publish_on_any_node(
     node: &LocalNode,
+    tenant: TenantId,
     request: &PublishRequest,
 ) -> Result<Published, Problem> {
     if node.broker().is_ok() {
-        return publish_locally(node, request).await;
+        return publish_locally(node, tenant, request).await;
     }
     // The message is sent only once, so first find a node that responds.
     for member in node.members.serving() {
@@ -94,7 +99,7 @@ async fn publish_on_any_node(
             .await
             .is_ok()
         {
-            let query = Query::Publish(request.clone());
+            let query = Query::Publish(request.clone()).in_tenant(tenant);
             return node
                 .members
                 .ask_once(member.id, &query, PUBLISH_TIMEOUT)
@@ -109,10 +114,15 @@ async fn publish_on_any_node(
 
 pub(in crate::admin) async fn publish_locally(
     node: &LocalNode,
+    tenant: TenantId,
     request: &PublishRequest,
 ) -> Result<Published, Problem> {
-    let topic = TopicName::new(request.topic.as_str()).map_err(Problem::usage)?;
-    let delivered = delivered_topic(topic.as_str(), node.time_of_day())?;
+    if !tenant.is_default() && !local_policy(node)?.tenants().is_active(tenant) {
+        let problem = Problem::new(Code::Conflict, "the tenant is suspended or being deleted");
+        return Err(problem.with_hint("run `quorate tenant list` to see its state"));
+    }
+    let topic = TopicName::in_tenant(tenant, &request.topic).map_err(Problem::usage)?;
+    let delivered = delivered_topic(topic.plain(), node.time_of_day())?;
     // The broker makes this check only of the whole topic.
     if delivered.split('/').next() == Some("$SYS") {
         return Err(refusal(ReasonCode::NotAuthorized));
@@ -136,13 +146,14 @@ pub(in crate::admin) async fn publish_locally(
     })
 }
 
-/// Returns the topic that subscribers see, which lacks any `$delayed/SECONDS/`. Fails if that topic
+/// Returns the plain topic that subscribers see, which lacks any `$delayed/SECONDS/`. Fails if that topic
 /// has a reserved prefix. `now` is the time of day.
 pub(in crate::admin) fn delivered_topic(mut topic: &str, now: Timestamp) -> Result<&str, Problem> {
     if topic.starts_with(DELAYED_PREFIX) {
         topic = DelayedTopic::parse(topic, now)
             .map_err(Problem::usage)?
             .topic;
+        check_plain(topic)?;
     }
     let problem = match reserved_prefix(topic) {
         None => return Ok(topic),

@@ -8,13 +8,15 @@ use axum::Json;
 use axum::extract::State;
 use quorate_admin::api::{
     Code, DiscardOptions, MessageProperties, Payload, Problem, RetainedDeleted, RetainedFilter,
-    RetainedMessage, RetainedPage, UserProperty,
+    RetainedMessage, RetainedPage, TenantParam, UserProperty,
 };
 use quorate_admin::{PageRequest, QueryParams};
 use quorate_model::cluster::clock::ClockOffset;
+use quorate_model::ids::TenantId;
 use quorate_model::retained::Retained;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
+use quorate_model::tenant::plain;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::codec::parse_properties;
@@ -22,10 +24,11 @@ use serde::Deserialize;
 use tokio::time::Instant;
 use utoipa_axum::routes;
 
-use crate::admin::access::blocking;
+use crate::admin::access::{blocking, check_plain};
 use crate::admin::caller::Caller;
 use crate::admin::discard::{self, Loss};
 use crate::admin::local_node::{HandlerState, Router, log_change};
+use crate::admin::scope::Scope;
 use crate::admin::search::Search;
 
 const PREVIEW_BYTES: usize = 128;
@@ -45,25 +48,28 @@ pub(super) fn router() -> Router {
 /// List retained messages, sorted by topic.
 #[utoipa::path(
     get, path = "/api/v1/retained", tag = "topics",
-    params(RetainedFilter, PageRequest),
+    params(RetainedFilter, PageRequest, TenantParam),
     responses((status = OK, body = RetainedPage), Problem)
 )]
 async fn list_retained(
     State(node): HandlerState,
+    scope: Scope,
     Search { search }: Search,
     QueryParams(query): QueryParams<RetainedFilter>,
     page: PageRequest,
 ) -> Result<Json<RetainedPage>, Problem> {
-    let filter = query.filter.as_deref().map(parse_filter).transpose()?;
+    let tenant = scope.tenant;
+    let filter = query.filter.map(|text| parse_filter(tenant, &text));
+    let filter = filter.transpose()?;
+    let from = page_start(tenant, page.from.as_deref().unwrap_or_default())?;
     let list = node.view(ClusterView::retained_list)?;
     let offset = node.cluster.clock_offset();
     blocking(move || {
-        let from = page.from.as_deref().unwrap_or_default();
         let limit = page.limit as usize + 1;
-        let (mut topics, total) = list.page((filter.as_ref(), &search), from, limit);
-        let next = page.truncate(&mut topics, ToString::to_string);
+        let (mut topics, total) = list.page(tenant, (filter.as_ref(), &search), &from, limit);
+        let next = page.truncate(&mut topics, |topic| topic.plain().to_owned());
         let next = next.zip(topics.last());
-        let next = next.map(|(next, last)| shortest_cursor(last.as_str(), &next).to_owned());
+        let next = next.map(|(next, last)| shortest_cursor(last.plain(), &next).to_owned());
         let preview = |topic| Some(message_info(topic, list.get(topic)?, PREVIEW_BYTES, offset));
         let messages = topics.iter().filter_map(preview).collect();
         Ok(Json(RetainedPage {
@@ -73,6 +79,15 @@ async fn list_retained(
         }))
     })
     .await
+}
+
+/// The stored form of a cursor. An empty one has no prefix, which would skip the `$` topics.
+fn page_start(tenant: TenantId, cursor: &str) -> Result<String, Problem> {
+    if cursor.is_empty() {
+        return Ok(String::new());
+    }
+    check_plain(cursor)?;
+    Ok(tenant.qualify_topic(cursor).into_owned())
 }
 
 /// Returns the cursor of the next page: the shortest prefix of its first topic, `next`, that sorts
@@ -93,7 +108,7 @@ struct TopicQuery {
 /// Get the retained message of a topic, with its whole payload and its properties.
 #[utoipa::path(
     get, path = "/api/v1/retained/message", tag = "topics",
-    params(TopicQuery),
+    params(TopicQuery, TenantParam),
     responses(
         (status = OK, body = RetainedMessage),
         (status = NOT_FOUND, description = "No retained message", body = Problem),
@@ -102,14 +117,15 @@ struct TopicQuery {
 )]
 async fn show_retained(
     State(node): HandlerState,
+    scope: Scope,
     QueryParams(query): QueryParams<TopicQuery>,
 ) -> Result<Json<RetainedMessage>, Problem> {
-    let topic = TopicName::new(query.topic).map_err(Problem::usage)?;
+    let topic = TopicName::in_tenant(scope.tenant, &query.topic).map_err(Problem::usage)?;
     let list = node.view(ClusterView::retained_list)?;
     let retained = list.get(&topic).ok_or_else(|| {
         Problem::new(
             Code::NotFound,
-            format!("no retained message on {:?}", topic.as_str()),
+            format!("no retained message on {:?}", topic.plain()),
         )
         .with_hint("run `quorate retained list` to see the topics")
     })?;
@@ -129,22 +145,24 @@ struct FilterQuery {
 /// Delete the retained messages that match a filter. Subscribers are not notified.
 #[utoipa::path(
     delete, path = "/api/v1/retained", tag = "topics",
-    params(FilterQuery, DiscardOptions),
+    params(FilterQuery, DiscardOptions, TenantParam),
     responses((status = OK, body = RetainedDeleted), Problem)
 )]
 async fn delete_retained(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
     QueryParams(query): QueryParams<FilterQuery>,
 ) -> Result<Json<RetainedDeleted>, Problem> {
     // Only a core may propose the audit entry.
     node.core()?;
-    let filter = parse_filter(&query.filter)?;
+    let tenant = scope.tenant;
+    let filter = parse_filter(tenant, &query.filter)?;
     // Afterwards, the view includes every message that was acknowledged before this request.
     node.propose(vec![Command::Barrier]).await?;
     let record = node.audit_record(&caller, "retained.delete", query.filter);
     let list = node.view(ClusterView::retained_list)?;
-    let scan = blocking(move || Ok(list.page((Some(&filter), ""), "", MAX_DELETED)));
+    let scan = blocking(move || Ok(list.page(tenant, (Some(&filter), ""), "", MAX_DELETED)));
     let (topics, total) = scan.await?;
     let loss = Loss::new(total as u64, |messages| {
         format!("this discards {messages} retained on matching topics")
@@ -187,8 +205,8 @@ async fn delete_retained(
     }))
 }
 
-fn parse_filter(text: &str) -> Result<TopicFilter, Problem> {
-    let filter = TopicFilter::new(text).map_err(Problem::usage)?;
+fn parse_filter(tenant: TenantId, text: &str) -> Result<TopicFilter, Problem> {
+    let filter = TopicFilter::in_tenant(tenant, text).map_err(Problem::usage)?;
     match filter.share_group() {
         Some(_) => Err(Problem::usage(
             "a shared subscription matches no retained messages",
@@ -205,11 +223,11 @@ fn message_info(
 ) -> RetainedMessage {
     let payload = &retained.message.payload;
     RetainedMessage {
-        topic: topic.to_string(),
+        topic: topic.plain().to_owned(),
         qos: retained.message.qos as u8,
         payload: Payload::new(&payload[..payload.len().min(max_bytes)], payload.len()),
         properties: MessageProperties::default(),
-        user: retained.owner.user().map(str::to_owned),
+        user: retained.owner.user().map(plain).map(str::to_owned),
         revision: retained.revision.get(),
         expires: retained.message.expires.map(|time| offset.format(time)),
     }

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
-use quorate_admin::api::{BacklogInfo, GroupInfo, GroupPage, Problem, RouteInfo, RoutePage};
+use quorate_admin::api::{
+    BacklogInfo, GroupInfo, GroupPage, Problem, RouteInfo, RoutePage, TenantParam,
+};
 use quorate_admin::{PageRequest, QueryParams};
 use quorate_model::RouteList;
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, TenantId};
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
@@ -20,6 +22,7 @@ use super::sessions::backlog_info;
 use crate::admin::access::blocking;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::members::Query;
+use crate::admin::scope::Scope;
 use crate::admin::search::Search;
 
 pub(super) fn router() -> Router {
@@ -34,16 +37,17 @@ pub(super) fn router() -> Router {
     get,
     path = "/api/v1/routes",
     tag = "clients",
-    params(Search, PageRequest),
+    params(Search, PageRequest, TenantParam),
     responses((status = OK, body = RoutePage), Problem)
 )]
 async fn list_routes(
     State(node): HandlerState,
+    Scope { tenant, .. }: Scope,
     Search { search }: Search,
     page: PageRequest,
 ) -> Result<Json<RoutePage>, Problem> {
-    route_page(&node, page, move |list, from, limit| {
-        list.search(&search, from, limit)
+    route_page(&node, tenant, page, move |list, from, limit| {
+        list.search(tenant, &search, from, limit)
     })
     .await
     .map(Json)
@@ -52,16 +56,17 @@ async fn list_routes(
 /// List the shared subscription groups.
 #[utoipa::path(
     get, path = "/api/v1/groups", tag = "topics",
-    params(Search, PageRequest),
+    params(Search, PageRequest, TenantParam),
     responses((status = OK, body = GroupPage), Problem)
 )]
 async fn list_groups(
     State(node): HandlerState,
+    Scope { tenant, .. }: Scope,
     Search { search }: Search,
     page: PageRequest,
 ) -> Result<Json<GroupPage>, Problem> {
-    let found = route_page(&node, page, move |list, from, limit| {
-        list.search_groups(&search, from, limit)
+    let found = route_page(&node, tenant, page, move |list, from, limit| {
+        list.search_groups(tenant, &search, from, limit)
     });
     let RoutePage {
         routes,
@@ -70,7 +75,7 @@ async fn list_groups(
     } = found.await?;
     let mut groups: Vec<_> = node.view(|view| {
         let to_info = |RouteInfo { filter, nodes }| GroupInfo {
-            stored: TopicFilter::new(filter.as_str())
+            stored: TopicFilter::in_tenant(tenant, &filter)
                 .is_ok_and(|filter| view.has_route(NodeId::LOG, &filter)),
             filter,
             nodes,
@@ -81,7 +86,7 @@ async fn list_groups(
         };
         routes.into_iter().map(to_info).collect()
     })?;
-    add_group_counts(&node, &mut groups).await;
+    add_group_counts(&node, tenant, &mut groups).await;
     Ok(Json(GroupPage {
         groups,
         total,
@@ -90,15 +95,15 @@ async fn list_groups(
 }
 
 /// Adds what the nodes that respond know about each group.
-async fn add_group_counts(node: &LocalNode, groups: &mut [GroupInfo]) {
+async fn add_group_counts(node: &LocalNode, tenant: TenantId, groups: &mut [GroupInfo]) {
     let filters: Vec<_> = groups.iter().map(|group| group.filter.clone()).collect();
     let members = &node.members;
-    let backlog_query = Query::GroupBacklogs(filters.clone());
+    let count_query = Query::GroupMembers(filters.clone()).in_tenant(tenant);
+    let load_query = Query::GroupLoads(filters.clone()).in_tenant(tenant);
+    let backlog_query = Query::GroupBacklogs(filters).in_tenant(tenant);
     let (counts, loads, backlogs) = tokio::join!(
-        members.ask_all::<Vec<u64>>(members.serving(), |_| Query::GroupMembers(filters.clone())),
-        members.ask_all::<Vec<NodeGroupLoad>>(members.serving(), |_| Query::GroupLoads(
-            filters.clone()
-        )),
+        members.ask_all::<Vec<u64>>(members.serving(), |_| count_query.clone()),
+        members.ask_all::<Vec<NodeGroupLoad>>(members.serving(), |_| load_query.clone()),
         members.ask_any_core::<Vec<BacklogInfo>>(&backlog_query),
     );
     for (_, counts) in counts.received {
@@ -124,17 +129,20 @@ pub(in crate::admin) struct NodeGroupLoad {
     delivered: u64,
 }
 
-fn parse_groups(groups: Vec<String>) -> Result<Vec<TopicFilter>, Problem> {
-    let groups = groups.into_iter().take(PageRequest::MAX_LIMIT as usize);
-    let parsed: Result<_, _> = groups.map(TopicFilter::new).collect();
+fn parse_groups(tenant: TenantId, groups: &[String]) -> Result<Vec<TopicFilter>, Problem> {
+    let groups = groups.iter().take(PageRequest::MAX_LIMIT as usize);
+    let parse = |group: &String| TopicFilter::in_tenant(tenant, group);
+    let parsed: Result<_, _> = groups.map(parse).collect();
     parsed.map_err(Problem::usage)
 }
 
 pub(in crate::admin) async fn local_group_loads(
     node: &LocalNode,
-    groups: Vec<String>,
+    tenant: TenantId,
+    groups: &[String],
 ) -> Result<Vec<NodeGroupLoad>, Problem> {
-    let loads = node.broker()?.group_loads(parse_groups(groups)?).await;
+    let groups = parse_groups(tenant, groups)?;
+    let loads = node.broker()?.group_loads(groups).await;
     let loads = loads.into_iter().map(|load| NodeGroupLoad {
         queued: load.queued,
         delivered: load.delivered,
@@ -144,9 +152,10 @@ pub(in crate::admin) async fn local_group_loads(
 
 pub(in crate::admin) async fn group_backlogs(
     node: &LocalNode,
-    groups: Vec<String>,
+    tenant: TenantId,
+    groups: &[String],
 ) -> Result<Vec<BacklogInfo>, Problem> {
-    let groups = parse_groups(groups)?;
+    let groups = parse_groups(tenant, groups)?;
     let readers: Vec<_> = groups.into_iter().map(ReaderId::Group).collect();
     let backlogs = node.core()?.backlogs_of(&readers).await;
     Ok(backlogs.iter().map(backlog_info).collect())
@@ -154,11 +163,13 @@ pub(in crate::admin) async fn group_backlogs(
 
 pub(in crate::admin) fn local_member_counts(
     node: &LocalNode,
-    groups: Vec<String>,
+    tenant: TenantId,
+    groups: &[String],
 ) -> Result<Vec<usize>, Problem> {
     let broker = node.broker()?;
-    let count = |group| TopicFilter::new(group).map_or(0, |group| broker.member_count(&group));
-    Ok(groups.into_iter().map(count).collect())
+    let groups = parse_groups(tenant, groups)?;
+    let counts = groups.iter().map(|group| broker.member_count(group));
+    Ok(counts.collect())
 }
 
 #[derive(Deserialize)]
@@ -173,22 +184,24 @@ struct TopicQuery {
     tag = "clients",
     params(
         ("topic" = String, Query, description = "Topic name, without wildcards"),
-        PageRequest
+        PageRequest,
+        TenantParam
     ),
     responses((status = OK, body = RoutePage), Problem)
 )]
 async fn match_routes(
     State(node): HandlerState,
+    Scope { tenant, .. }: Scope,
     QueryParams(query): QueryParams<TopicQuery>,
     page: PageRequest,
 ) -> Result<Json<RoutePage>, Problem> {
-    let topic = TopicName::new(query.topic).map_err(|error| {
+    let topic = TopicName::in_tenant(tenant, &query.topic).map_err(|error| {
         Problem::usage(error).with_hint("use a topic name without wildcards, like plant/7/heat")
     })?;
     let scan = move |list: &RouteList, from: Option<&TopicFilter>, limit| {
         list.matching(&topic, from, limit)
     };
-    route_page(&node, page, scan).await.map(Json)
+    route_page(&node, tenant, page, scan).await.map(Json)
 }
 
 /// Filters with their nodes, and the total across all pages.
@@ -197,10 +210,12 @@ type Found = (BTreeMap<TopicFilter, Vec<NodeId>>, usize);
 /// Returns one page of the routes that `scan` finds, given the first filter and a limit.
 async fn route_page(
     node: &LocalNode,
+    tenant: TenantId,
     page: PageRequest,
     scan: impl FnOnce(&RouteList, Option<&TopicFilter>, usize) -> Found + Send + 'static,
 ) -> Result<RoutePage, Problem> {
-    let from = page.from.clone().map(TopicFilter::new).transpose();
+    let parse = |from| TopicFilter::in_tenant(tenant, from);
+    let from = page.from.as_deref().map(parse).transpose();
     let from = from.map_err(Problem::usage)?;
     let limit = page.limit as usize + 1;
     // A scan may visit millions of rows. It runs on the blocking pool, and on a copy of the route
@@ -209,7 +224,7 @@ async fn route_page(
     let (found, total) = blocking(move || Ok(scan(&list, from.as_ref(), limit))).await?;
     let node_name = node.node_names();
     let to_info = |(filter, nodes): (TopicFilter, Vec<NodeId>)| RouteInfo {
-        filter: filter.to_string(),
+        filter: filter.plain().into_owned(),
         nodes: nodes.into_iter().map(&node_name).collect(),
     };
     let mut routes: Vec<RouteInfo> = found.into_iter().map(to_info).collect();

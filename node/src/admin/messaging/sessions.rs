@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
     Applied, BacklogInfo, Code, DiscardOptions, PersistentSessionInfo, PersistentSessionPage,
-    Problem, SessionTransfer, SessionsDropped,
+    Problem, SessionTransfer, SessionsDropped, TenantParam,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_model::access::{Client, Coverage, Method, Policy, Principal, UserName};
@@ -16,7 +16,7 @@ use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::object::subscribed_filter;
 use quorate_model::protocol::control::{
-    ControlRequest, ControlResponse, SessionBacklog, SessionReport,
+    ControlRequest, ControlResponse, SessionBacklog, SessionOrder, SessionReport,
 };
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
@@ -29,11 +29,12 @@ use tokio::time::{Instant, sleep};
 use utoipa_axum::routes;
 
 use super::subscribers::stored_subscription_info;
-use crate::admin::access::{blocking, confirm, current_policy, try_again};
+use crate::admin::access::{blocking, check_plain, confirm, current_policy, try_again};
 use crate::admin::caller::Caller;
 use crate::admin::discard::{self, Loss};
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::problems::unexpected_response;
+use crate::admin::scope::Scope;
 use crate::admin::search::Search;
 
 /// How long a request waits for sessions to be deleted or handed over. With the wait for the
@@ -55,27 +56,22 @@ pub(super) fn router() -> Router {
     get,
     path = "/api/v1/sessions",
     tag = "sessions",
-    params(Search, PageRequest),
+    params(Search, PageRequest, TenantParam),
     responses((status = OK, body = PersistentSessionPage), Problem)
 )]
 async fn list_sessions(
     State(node): HandlerState,
+    scope: Scope,
     Search { search }: Search,
     page: PageRequest,
 ) -> Result<Json<PersistentSessionPage>, Problem> {
     let from = page.from.clone().unwrap_or_default();
+    check_plain(&from)?;
     // Fetch one extra session to find the start of the next page. This also avoids a limit of 1,
     // which would make the core include topic filters.
     let limit = page.limit + 1;
-    let mut found = fetch(
-        &node,
-        ControlRequest::Sessions {
-            search,
-            from,
-            limit,
-        },
-    )
-    .await?;
+    let order = SessionOrder::ByName { search, from };
+    let mut found = fetch(&node, scope, order, limit).await?;
     found.next = page.truncate(&mut found.sessions, |session| session.client.clone());
     Ok(Json(found))
 }
@@ -92,15 +88,16 @@ struct DropQuery {
     delete,
     path = "/api/v1/sessions",
     tag = "sessions",
-    params(DropQuery, DiscardOptions),
+    params(DropQuery, DiscardOptions, TenantParam),
     responses((status = OK, body = SessionsDropped), Problem)
 )]
 async fn drop_sessions(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
     QueryParams(query): QueryParams<DropQuery>,
 ) -> Result<Json<SessionsDropped>, Problem> {
-    let user = UserName::new(query.user.as_str()).map_err(Problem::usage)?;
+    let user = UserName::in_tenant(scope.tenant, &query.user).map_err(Problem::usage)?;
     discard::check(&caller, discard::of_users(&node, vec![user.clone()])).await?;
     let sessions = node.read(ClusterState::sessions_snapshot).await?;
     let counted = user.clone();
@@ -141,15 +138,16 @@ async fn wait_until(
     get,
     path = "/api/v1/sessions/backlog",
     tag = "sessions",
-    params(("limit" = Option<u32>, Query, description = "Page size, 1-1000 (default 100)")),
+    params(("limit" = Option<u32>, Query, description = "Page size, 1-1000 (default 100)"), TenantParam),
     responses((status = OK, body = PersistentSessionPage), Problem)
 )]
 async fn list_sessions_by_backlog(
     State(node): HandlerState,
+    scope: Scope,
     page: PageRequest,
 ) -> Result<Json<PersistentSessionPage>, Problem> {
-    let request = ControlRequest::SessionsByBacklog { limit: page.limit };
-    fetch(&node, request).await.map(Json)
+    let found = fetch(&node, scope, SessionOrder::ByBacklog, page.limit).await?;
+    Ok(Json(found))
 }
 
 /// Get one persistent session, including its topic filters.
@@ -157,27 +155,21 @@ async fn list_sessions_by_backlog(
     get,
     path = "/api/v1/sessions/by-client/{client}",
     tag = "sessions",
-    params(("client" = String, Path, description = "MQTT client ID")),
+    params(("client" = String, Path, description = "MQTT client ID"), TenantParam),
     responses((status = OK, body = PersistentSessionInfo), Problem)
 )]
 pub(super) async fn show_session(
     State(node): HandlerState,
+    scope: Scope,
     PathParam(client): PathParam<String>,
 ) -> Result<Json<PersistentSessionInfo>, Problem> {
     // Fetch the first session at or after `client`. With a limit of 1, the core includes its topic
     // filters.
-    let search = String::new();
-    let from = client.clone();
-    let limit = 1;
-    let found = fetch(
-        &node,
-        ControlRequest::Sessions {
-            search,
-            from,
-            limit,
-        },
-    )
-    .await?;
+    let order = SessionOrder::ByName {
+        search: String::new(),
+        from: client.clone(),
+    };
+    let found = fetch(&node, scope, order, 1).await?;
     let mut sessions = found.sessions.into_iter();
     let session = sessions.find(|session| session.client == client);
     session.map(Json).ok_or_else(|| {
@@ -199,7 +191,7 @@ struct SessionQuery {
 /// Get one persistent session. Unlike a path, the query can hold the IDs `.` and `..`.
 #[utoipa::path(
     get, path = "/api/v1/session", tag = "sessions",
-    params(SessionQuery),
+    params(SessionQuery, TenantParam),
     responses(
         (status = OK, body = PersistentSessionInfo),
         (status = NOT_FOUND, description = "No such session", body = Problem),
@@ -208,15 +200,16 @@ struct SessionQuery {
 )]
 async fn show_session_by_query(
     node: HandlerState,
+    scope: Scope,
     QueryParams(query): QueryParams<SessionQuery>,
 ) -> Result<Json<PersistentSessionInfo>, Problem> {
-    show_session(node, PathParam(query.client)).await
+    show_session(node, scope, PathParam(query.client)).await
 }
 
 /// Delete a client's session with its subscriptions and messages, and disconnect the client.
 #[utoipa::path(
     delete, path = "/api/v1/session", tag = "sessions",
-    params(SessionQuery, DiscardOptions),
+    params(SessionQuery, DiscardOptions, TenantParam),
     responses(
         (status = NO_CONTENT, description = "Committed; the client's node disconnects it"),
         (status = NOT_FOUND, description = "No such session", body = Problem),
@@ -225,13 +218,15 @@ async fn show_session_by_query(
 )]
 async fn drop_session(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
     QueryParams(query): QueryParams<SessionQuery>,
 ) -> Result<StatusCode, Problem> {
-    let client = ClientId::new(query.client.as_str()).map_err(Problem::usage)?;
+    let client = ClientId::in_tenant(scope.tenant, &query.client).map_err(Problem::usage)?;
     discard::check(&caller, discard::of_sessions(&node, vec![client.clone()])).await?;
+    let target = client.to_string();
     let command = Command::DropSession { client };
-    node.commit(&caller, "session.drop", query.client, command)
+    node.commit(&caller, "session.drop", target, command)
         .await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -241,7 +236,7 @@ async fn drop_session(
 /// Its client is disconnected, and can resume the session only under the new name.
 #[utoipa::path(
     post, path = "/api/v1/session/transfer", tag = "sessions",
-    params(DiscardOptions),
+    params(DiscardOptions, TenantParam),
     request_body = SessionTransfer,
     responses(
         (status = OK, body = Applied),
@@ -251,11 +246,12 @@ async fn drop_session(
 )]
 async fn transfer_session(
     State(node): HandlerState,
+    scope: Scope,
     caller: Caller,
     JsonBody(request): JsonBody<SessionTransfer>,
 ) -> Result<Json<Applied>, Problem> {
-    let client = ClientId::new(request.client.as_str()).map_err(Problem::usage)?;
-    let user = UserName::new(request.to_user.as_str()).map_err(Problem::usage)?;
+    let client = ClientId::in_tenant(scope.tenant, &request.client).map_err(Problem::usage)?;
+    let user = UserName::in_tenant(scope.tenant, &request.to_user).map_err(Problem::usage)?;
     let command = Command::TransferSession {
         client: client.clone(),
         user: user.clone(),
@@ -314,6 +310,7 @@ async fn unreadable_backlog(
     let Some(filter) = denied.await? else {
         return Ok(Loss::default());
     };
+    let filter = filter.plain();
     Ok(Loss::new(
         discard::backlog(node, &readers).await?,
         |messages| {
@@ -350,12 +347,22 @@ fn coverage(
 /// The returned page has no `next`; a caller that paginates sets it.
 async fn fetch(
     node: &LocalNode,
-    request: ControlRequest,
+    scope: Scope,
+    order: SessionOrder,
+    limit: u32,
 ) -> Result<PersistentSessionPage, Problem> {
-    let reports = match node.call_any_core(request).await? {
+    let request = ControlRequest::sessions(scope.tenant, order, limit);
+    let mut reports = match node.call_any_core(request).await? {
         ControlResponse::Sessions(reports) => reports,
         other => return Err(unexpected_response(&other)),
     };
+    if scope.is_confined {
+        // The lag counts the messages of all tenants.
+        for report in &mut reports.sessions {
+            let backlog = report.backlog.as_ref();
+            report.lag = backlog.map_or(0, |backlog| backlog.messages);
+        }
+    }
     let node_name = node.node_names();
     let offset = node.cluster.clock_offset();
     let to_info = |report| session_info(report, offset, &node_name);
@@ -382,7 +389,7 @@ fn session_info(
     // `u64::MAX` means that the session never expires.
     let expires = report.expires.filter(|expires| expires.get() < u64::MAX);
     PersistentSessionInfo {
-        client: report.reader.name().to_owned(),
+        client: report.reader.plain_name().into_owned(),
         node: report.node.map(node_name),
         expires: expires.map(|time| offset.format(time)),
         lag: report.lag,
@@ -398,7 +405,7 @@ fn session_info(
             .iter()
             .map(stored_subscription_info)
             .collect(),
-        user: report.user.map(|user| user.to_string()),
+        user: report.user.map(|user| user.plain().to_owned()),
         node_down_at: report.node_down_at.map(|time| offset.format(time)),
     }
 }

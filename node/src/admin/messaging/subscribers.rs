@@ -3,10 +3,11 @@
 use axum::Json;
 use axum::extract::State;
 use quorate_admin::api::{
-    Problem, SubscriberInfo, SubscriberList, SubscriberQuery, SubscriptionInfo,
+    Problem, SubscriberInfo, SubscriberList, SubscriberQuery, SubscriptionInfo, TenantParam,
 };
 use quorate_admin::{PageRequest, QueryParams};
 use quorate_broker::SubscriptionReport;
+use quorate_model::ids::TenantId;
 use quorate_model::object::{stored_filter, subscribed_filter};
 use quorate_model::retained::QoS;
 use quorate_model::session::Subscription;
@@ -20,6 +21,7 @@ use utoipa_axum::routes;
 use crate::admin::access::blocking;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::members::Query;
+use crate::admin::scope::Scope;
 
 pub(super) fn router() -> Router {
     Router::new().routes(routes!(list_subscribers))
@@ -28,25 +30,28 @@ pub(super) fn router() -> Router {
 /// List the clients that would receive a topic, or that subscribe to a filter.
 #[utoipa::path(
     get, path = "/api/v1/subscribers", tag = "topics",
-    params(SubscriberQuery),
+    params(SubscriberQuery, TenantParam),
     responses((status = OK, body = SubscriberList), Problem)
 )]
 async fn list_subscribers(
     State(node): HandlerState,
+    scope: Scope,
     QueryParams(query): QueryParams<SubscriberQuery>,
 ) -> Result<Json<SubscriberList>, Problem> {
-    all_subscribers(&node, query).await.map(Json)
+    all_subscribers(&node, scope.tenant, query).await.map(Json)
 }
 
 pub(in crate::admin) async fn all_subscribers(
     node: &LocalNode,
+    tenant: TenantId,
     query: SubscriberQuery,
 ) -> Result<SubscriberList, Problem> {
-    let (_, limit) = parse(&query)?;
+    let (_, limit) = parse(tenant, &query)?;
     let members = &node.members;
-    let unowned = Query::UnownedSubscribers(query.clone());
+    let unowned = Query::UnownedSubscribers(query.clone()).in_tenant(tenant);
+    let owned = Query::Subscribers(query).in_tenant(tenant);
     let (responses, unowned) = tokio::join!(
-        members.ask_all::<SubscriberList>(members.serving(), |_| Query::Subscribers(query.clone())),
+        members.ask_all::<SubscriberList>(members.serving(), |_| owned.clone()),
         members.ask_any_core::<SubscriberList>(&unowned),
     );
     let mut all = SubscriberList {
@@ -62,13 +67,17 @@ pub(in crate::admin) async fn all_subscribers(
     Ok(all)
 }
 
-fn parse(query: &SubscriberQuery) -> Result<(SubscriptionSelector, usize), Problem> {
+fn parse(
+    tenant: TenantId,
+    query: &SubscriberQuery,
+) -> Result<(SubscriptionSelector, usize), Problem> {
     let selector = match (query.topic.as_deref(), query.filter.as_deref()) {
         (Some(topic), None) => {
-            SubscriptionSelector::Matching(TopicName::new(topic).map_err(Problem::usage)?)
+            let topic = TopicName::in_tenant(tenant, topic).map_err(Problem::usage)?;
+            SubscriptionSelector::Matching(topic)
         }
         (None, Some(filter)) => {
-            let filter = TopicFilter::new(filter).map_err(Problem::usage)?;
+            let filter = TopicFilter::in_tenant(tenant, filter).map_err(Problem::usage)?;
             SubscriptionSelector::Exactly(stored_filter(filter))
         }
         _ => return Err(Problem::usage("give either a topic or a filter")),
@@ -79,12 +88,13 @@ fn parse(query: &SubscriberQuery) -> Result<(SubscriptionSelector, usize), Probl
 
 pub(in crate::admin) async fn local_subscribers(
     node: &LocalNode,
+    tenant: TenantId,
     query: &SubscriberQuery,
 ) -> Result<SubscriberList, Problem> {
-    let (selector, limit) = parse(query)?;
-    let (reports, total) = node.broker()?.subscribers(selector, limit).await;
+    let (selector, limit) = parse(tenant, query)?;
+    let (reports, total) = node.broker()?.subscribers(tenant, selector, limit).await;
     let to_info = |report: &SubscriptionReport| SubscriberInfo {
-        client: report.client.to_string(),
+        client: report.client.plain().to_owned(),
         node: Some(node.config.node.name.to_string()),
         connected: report.is_connected,
         subscription: subscription_info(report),
@@ -98,15 +108,17 @@ pub(in crate::admin) async fn local_subscribers(
 
 pub(in crate::admin) async fn unowned_subscribers(
     node: &LocalNode,
+    tenant: TenantId,
     query: &SubscriberQuery,
 ) -> Result<SubscriberList, Problem> {
-    let (selector, limit) = parse(query)?;
+    let (selector, limit) = parse(tenant, query)?;
     let copy = |state: &ClusterState| (state.sessions_snapshot(), state.owners_snapshot());
     let (sessions, owners) = node.read_clients(copy)?;
-    let scan = blocking(move || Ok(sessions.unowned_subscribers(&owners, &selector, limit)));
+    let scan =
+        blocking(move || Ok(sessions.unowned_subscribers(&owners, tenant, &selector, limit)));
     let (found, total) = scan.await?;
     let to_info = |(client, subscription): &(ClientId, Subscription)| SubscriberInfo {
-        client: client.to_string(),
+        client: client.plain().to_owned(),
         node: None,
         connected: false,
         subscription: stored_subscription_info(subscription),

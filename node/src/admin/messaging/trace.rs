@@ -6,18 +6,22 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use quorate_admin::api::{Code, Payload, Problem, TraceBatch, TraceEvent, TraceRequest};
+use quorate_admin::api::{
+    Code, Payload, Problem, TenantParam, TraceBatch, TraceEvent, TraceRequest,
+};
 use quorate_admin::{JsonBody, PathParam};
 use quorate_broker::TraceFilter;
 use quorate_model::cluster::member::Member;
-use quorate_model::session::client_id::ClientId;
+use quorate_model::ids::TenantId;
 use quorate_model::topic::filter::TopicFilter;
 use serde::{Deserialize, Serialize};
 use utoipa_axum::routes;
 
+use super::clients::parse_client;
 use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::members::Query;
+use crate::admin::scope::Scope;
 use crate::platform::random_seed;
 
 /// Limits on the events of all nodes in one response.
@@ -76,15 +80,17 @@ fn parse_hex(text: &str) -> Option<u64> {
 /// Start a trace of a client or topic on all nodes, or get its next events.
 #[utoipa::path(
     post, path = "/api/v1/trace", tag = "tools",
+    params(TenantParam),
     request_body = TraceRequest,
     responses((status = OK, body = TraceBatch), Problem)
 )]
 async fn poll_trace(
     State(node): HandlerState,
+    Scope { tenant, .. }: Scope,
     caller: Caller,
     JsonBody(mut request): JsonBody<TraceRequest>,
 ) -> Result<Json<TraceBatch>, Problem> {
-    parse_filter(&request)?;
+    parse_filter(tenant, &request)?;
     let mut cursor = match request.cursor.take() {
         Some(text) => Cursor::parse(&text).ok_or_else(|| Problem::usage("invalid cursor"))?,
         None => Cursor {
@@ -92,17 +98,20 @@ async fn poll_trace(
             positions: BTreeMap::new(),
         },
     };
-    let query = |member: &Member| Query::PollTrace {
-        id: cursor.id,
-        request: request.clone(),
-        cursor: cursor.positions.get(&member.id.get()).copied().unwrap_or(0),
+    let query = |member: &Member| {
+        let query = Query::PollTrace {
+            id: cursor.id,
+            request: request.clone(),
+            cursor: cursor.positions.get(&member.id.get()).copied().unwrap_or(0),
+        };
+        query.in_tenant(tenant)
     };
     let responses = node
         .members
         .ask_all::<NodeEvents>(node.members.serving(), query)
         .await;
     if responses.received.is_empty() {
-        let error = "no node can run the trace: none responded, or each has 16 traces already";
+        let error = "no node can run the trace: none responded, or each has too many traces";
         return Err(Problem::new(Code::TryAgain, error)
             .with_hint("stop another trace, or run `quorate cluster status`"));
     }
@@ -115,8 +124,10 @@ async fn poll_trace(
     let interrupted = started().any(|(member, _)| cursor.positions.contains_key(&member.id.get()));
     if started().next().is_some() {
         let conditions = [("client", &request.client), ("topic", &request.topic)];
-        let conditions =
-            conditions.map(|(name, value)| Some(format!("{name} {}", value.as_ref()?)));
+        let conditions = conditions.map(|(name, value)| {
+            let stored = tenant.qualify(value.as_ref()?);
+            Some(format!("{name} {stored}"))
+        });
         let target: Vec<String> = conditions.into_iter().flatten().collect();
         node.audit(&caller, "trace.start", target.join(", ")).await;
     }
@@ -158,33 +169,32 @@ async fn poll_trace(
 /// Stop a trace on all nodes.
 #[utoipa::path(
     delete, path = "/api/v1/trace/{id}", tag = "tools",
-    params(("id" = String, Path, description = "Trace ID")),
+    params(("id" = String, Path, description = "Trace ID"), TenantParam),
     responses((status = NO_CONTENT, description = "The trace is not running"), Problem)
 )]
 async fn stop_trace(
     State(node): HandlerState,
+    Scope { tenant, .. }: Scope,
     PathParam(id): PathParam<String>,
 ) -> Result<StatusCode, Problem> {
     let id = parse_hex(&id).ok_or_else(|| Problem::usage("invalid trace ID"))?;
+    let query = Query::StopTrace { id }.in_tenant(tenant);
     node.members
-        .ask_all::<()>(node.members.serving(), |_| Query::StopTrace { id })
+        .ask_all::<()>(node.members.serving(), |_| query.clone())
         .await;
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn parse_filter(request: &TraceRequest) -> Result<TraceFilter, Problem> {
+fn parse_filter(tenant: TenantId, request: &TraceRequest) -> Result<TraceFilter, Problem> {
     if request.client.is_none() && request.topic.is_none() {
         return Err(Problem::usage(
             "a trace needs a client ID or a topic filter",
         ));
     }
-    let client = request.client.as_deref();
     let topic = request.topic.as_deref();
     Ok(TraceFilter {
-        client: client
-            .map(ClientId::new)
-            .transpose()
-            .map_err(Problem::usage)?,
+        tenant,
+        client: parse_client(tenant, request.client.as_deref())?,
         topic: topic
             .map(TopicFilter::new)
             .transpose()
@@ -195,6 +205,7 @@ fn parse_filter(request: &TraceRequest) -> Result<TraceFilter, Problem> {
 
 pub(in crate::admin) fn poll_locally(
     node: &LocalNode,
+    tenant: TenantId,
     id: u64,
     request: &TraceRequest,
     position: u64,
@@ -202,12 +213,12 @@ pub(in crate::admin) fn poll_locally(
     let poll = node
         .broker()?
         .tracer()
-        .poll(id, parse_filter(request)?, position);
+        .poll(id, parse_filter(tenant, request)?, position);
     let poll = poll.ok_or_else(|| Problem::new(Code::TryAgain, "too many traces"))?;
     let to_info = |event: quorate_broker::TraceEvent| TraceEvent {
         time_ms: event.time.get(),
         node: node.config.node.name.to_string(),
-        client: event.client.map(|client| client.to_string()),
+        client: event.client.map(|client| client.plain().to_owned()),
         kind: event.kind.to_string(),
         topic: event.topic,
         detail: event.detail,

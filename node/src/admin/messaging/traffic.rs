@@ -7,10 +7,12 @@ use axum::Json;
 use axum::extract::State;
 use quorate_admin::api::{
     AdminRole, ClientInfo, ClientMeasure, ClientRanking, ClientRankingQuery, Code, LastMessage,
-    Payload, Problem, Rate, TopicBranch, TopicRanking, TopicRate, TopicTree, TopicTreeRequest,
+    Payload, Problem, Rate, TenantParam, TopicBranch, TopicRanking, TopicRate, TopicTree,
+    TopicTreeRequest,
 };
 use quorate_admin::{JsonBody, PageRequest, QueryParams};
 use quorate_broker::{BranchReport, ClientLoad, MAX_REPORTED_BRANCHES, TreeKey};
+use quorate_model::ids::TenantId;
 use quorate_model::topic::filter::TopicFilter;
 use serde::Deserialize;
 use utoipa_axum::routes;
@@ -19,6 +21,7 @@ use super::clients::{rate_info, session_info};
 use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::members::Query;
+use crate::admin::scope::Scope;
 
 const DEFAULT_LIMIT: u32 = 20;
 const MAX_EXPANDED_PATHS: usize = 200;
@@ -38,17 +41,19 @@ fn parse_limit(limit: Option<u32>) -> Result<usize, Problem> {
 /// List the busiest clients, or the slow subscribers.
 #[utoipa::path(
     get, path = "/api/v1/traffic/clients", tag = "clients",
-    params(ClientRankingQuery),
+    params(ClientRankingQuery, TenantParam),
     responses((status = OK, body = ClientRanking), Problem)
 )]
 async fn rank_clients(
     State(node): HandlerState,
+    Scope { tenant, .. }: Scope,
     QueryParams(query): QueryParams<ClientRankingQuery>,
 ) -> Result<Json<ClientRanking>, Problem> {
     let limit = parse_limit(query.limit)?;
+    let query = Query::RankClients(query).in_tenant(tenant);
     let members = &node.members;
     let responses = members
-        .ask_all::<Vec<(f64, ClientInfo)>>(members.serving(), |_| Query::RankClients(query))
+        .ask_all::<Vec<(f64, ClientInfo)>>(members.serving(), |_| query.clone())
         .await;
     let lists = responses.received.into_iter();
     let mut scored: Vec<_> = lists.flat_map(|(_, list)| list).collect();
@@ -63,6 +68,7 @@ async fn rank_clients(
 /// Returns each client with its value of the measure.
 pub(in crate::admin) async fn rank_local_clients(
     node: &LocalNode,
+    tenant: TenantId,
     query: ClientRankingQuery,
 ) -> Result<Vec<(f64, ClientInfo)>, Problem> {
     let measure: fn(&ClientLoad) -> f64 = match query.by {
@@ -74,9 +80,9 @@ pub(in crate::admin) async fn rank_local_clients(
     };
     let limit = parse_limit(query.limit)?;
     let mut scored = Vec::new();
-    for report in node.broker()?.rank_clients(measure, limit).await {
+    for report in node.broker()?.rank_clients(tenant, measure, limit).await {
         let client = ClientInfo {
-            id: report.client.to_string(),
+            id: report.client.plain().to_owned(),
             node: node.config.node.name.to_string(),
             session: Some(session_info(&report)),
         };
@@ -105,18 +111,24 @@ struct TopicRankingQuery {
 /// List the busiest topics. They are measured only while this request is repeated.
 #[utoipa::path(
     get, path = "/api/v1/traffic/topics", tag = "topics",
-    params(TopicRankingQuery),
+    params(TopicRankingQuery, TenantParam),
     responses((status = OK, body = TopicRanking), Problem)
 )]
 async fn rank_topics(
     State(node): HandlerState,
+    Scope { tenant, .. }: Scope,
     QueryParams(query): QueryParams<TopicRankingQuery>,
 ) -> Result<Json<TopicRanking>, Problem> {
     let limit = parse_limit(query.limit)?;
     let members = &node.members;
     let responses = members
-        .ask_all::<TopicRanking>(members.serving(), |_| Query::RankTopics)
+        .ask_all::<TopicRanking>(members.serving(), |_| Query::RankTopics.in_tenant(tenant))
         .await;
+    // The default tenant always has room, so its result lists the nodes as unreachable.
+    if responses.received.is_empty() && !tenant.is_default() {
+        let error = "no node can rank the topics: none responded, or too many tenants do so now";
+        return Err(Problem::new(Code::TryAgain, error));
+    }
     let rankings = responses.received.iter();
     let watched_ms = rankings.map(|(_, ranking)| ranking.watched_ms).min();
     let mut rates = BTreeMap::<String, Rate>::new();
@@ -137,8 +149,12 @@ async fn rank_topics(
 }
 
 /// Ignores the request's limit: the cluster's busiest need not lead on any node.
-pub(in crate::admin) fn local_topic_rates(node: &LocalNode) -> Result<TopicRanking, Problem> {
-    let watched = node.broker()?.poll_topic_rates();
+pub(in crate::admin) fn local_topic_rates(
+    node: &LocalNode,
+    tenant: TenantId,
+) -> Result<TopicRanking, Problem> {
+    let watched = node.broker()?.poll_topic_rates(tenant);
+    let watched = watched.ok_or_else(|| Problem::new(Code::TryAgain, "too many rankings"))?;
     let to_info = |(topic, rate)| TopicRate {
         topic,
         rate: rate_info(rate),
@@ -153,11 +169,13 @@ pub(in crate::admin) fn local_topic_rates(node: &LocalNode) -> Result<TopicRanki
 /// Start to watch the topics of a filter, or get their rates and latest values.
 #[utoipa::path(
     post, path = "/api/v1/traffic/tree", tag = "topics",
+    params(TenantParam),
     request_body = TopicTreeRequest,
     responses((status = OK, body = TopicTree), Problem)
 )]
 async fn poll_topic_tree(
     State(node): HandlerState,
+    Scope { tenant, .. }: Scope,
     caller: Caller,
     JsonBody(request): JsonBody<TopicTreeRequest>,
 ) -> Result<Json<TopicTree>, Problem> {
@@ -169,7 +187,7 @@ async fn poll_topic_tree(
     } else {
         String::new()
     };
-    let query = Query::PollTopicTree { actor, request };
+    let query = Query::PollTopicTree { actor, request }.in_tenant(tenant);
     let members = &node.members;
     let responses = members
         .ask_all::<TopicTree>(members.serving(), |_| query.clone())
@@ -189,8 +207,8 @@ async fn poll_topic_tree(
             last.payload = None;
         }
     } else if tree.watched_ms == 0 {
-        node.audit(&caller, "topics.watch", filter.to_string())
-            .await;
+        let target = tenant.qualify(filter.as_str()).into_owned();
+        node.audit(&caller, "topics.watch", target).await;
     }
     Ok(Json(tree))
 }
@@ -237,11 +255,16 @@ fn add_branch(total: &mut TopicBranch, branch: TopicBranch) {
 
 pub(in crate::admin) fn poll_local_tree(
     node: &LocalNode,
+    tenant: TenantId,
     actor: String,
     request: &TopicTreeRequest,
 ) -> Result<TopicTree, Problem> {
     let filter = parse_tree_request(request)?;
-    let key = TreeKey { actor, filter };
+    let key = TreeKey {
+        tenant,
+        actor,
+        filter,
+    };
     let watched = node.broker()?.poll_topic_tree(key, &request.expanded);
     let watched = watched.ok_or_else(|| Problem::new(Code::TryAgain, "too many topic trees"))?;
     let report = watched.report;

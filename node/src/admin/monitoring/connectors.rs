@@ -14,6 +14,7 @@ use quorate_model::state::view::ClusterView;
 use super::alarm::alarm;
 use super::objects;
 use super::scrape::Scrape;
+use super::tenants::Audience;
 use crate::admin::local_node::LocalNode;
 
 /// A shorter failure, such as a restart of the server, raises no alarm.
@@ -113,11 +114,13 @@ pub(super) fn unsupported_alarms(node: &LocalNode) -> Vec<Alarm> {
     alarms
 }
 
-pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
+pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode, audience: &Audience) {
     let catalog = node.view(|view| view.catalog().clone()).unwrap_or_default();
     let mut rows = Vec::new();
     for (object, status) in node.worker_statuses() {
-        rows.push((objects::labels(&catalog, &object), status));
+        if let Some(labels) = objects::labels(&catalog, &object, audience) {
+            rows.push((labels, status));
+        }
     }
     let is_failing = |status: &Status| i64::from(matches!(status.state, State::Failing(_)));
     scrape.family(

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use axum::Extension;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
@@ -13,7 +14,8 @@ use prometheus_client::encoding::prometheus_text;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
-use quorate_admin::api::{Code, Problem};
+use quorate_admin::Peer;
+use quorate_admin::api::{Code, Identity, Problem};
 use quorate_broker::BrokerAdmin;
 use quorate_core::{CoreMetrics, CoreNode, Role};
 use quorate_model::cluster::log_limits::LogLimits;
@@ -33,35 +35,52 @@ use utoipa_axum::routes;
 
 use super::report::quota_usage;
 use super::scrape::{self, NO_LABELS, Scrape};
+use super::tenants::{self, Audience, Scraper};
 use super::{backups, connectors, expiry, local_alarms, objects, placement};
 use crate::admin::access::blocking;
 use crate::admin::local_node::{LocalNode, Router};
+use crate::admin::scope::Scope;
 use crate::process::{ResourceUsage, open_file_count};
+
+struct Exporter {
+    node: Arc<LocalNode>,
+    started_at: SystemTime,
+}
 
 pub(super) fn router(node: Arc<LocalNode>) -> Router {
     let started_at = SystemTime::now();
-    let registry = scrape::registry(move |scrape| {
-        node_metrics(scrape, &node);
-        expiry::metrics(scrape, &node);
-        backups::metrics(scrape, &node);
-        objects::metrics(scrape, &node);
-        placement::metrics(scrape, &node);
-        connectors::metrics(scrape, &node);
-        if let Some(skew_ms) = local_alarms::clock_skew_ms(&node.cluster) {
-            scrape.family(
-                "quorate_clock_skew_seconds",
-                "How far this node's wall clock is ahead of those of most cores, in seconds.",
-                [(NO_LABELS, ConstGauge::new(skew_ms as f64 / 1_000.0))],
-            );
-        }
-        process_metrics(scrape, started_at);
-    });
-    OpenApiRouter::<Arc<Registry>>::new()
+    OpenApiRouter::<Arc<Exporter>>::new()
         .routes(routes!(metrics))
-        .with_state(Arc::new(registry))
+        .with_state(Arc::new(Exporter { node, started_at }))
+}
+
+impl Exporter {
+    fn collect(&self, scrape: &mut Scrape<'_>, audience: &Audience) {
+        let node = &self.node;
+        if !matches!(audience.scraper, Scraper::Confined(_)) {
+            node_metrics(scrape, node);
+            expiry::metrics(scrape, node);
+            backups::metrics(scrape, node);
+            placement::metrics(scrape, node);
+            if let Some(skew_ms) = local_alarms::clock_skew_ms(&node.cluster) {
+                scrape.family(
+                    "quorate_clock_skew_seconds",
+                    "How far this node's wall clock is ahead of those of most cores, in seconds.",
+                    [(NO_LABELS, ConstGauge::new(skew_ms as f64 / 1_000.0))],
+                );
+            }
+            process_metrics(scrape, self.started_at);
+        }
+        objects::metrics(scrape, node, audience);
+        objects::reader_metrics(scrape, node, audience);
+        connectors::metrics(scrape, node, audience);
+    }
 }
 
 /// Get this node's metrics in the Prometheus text format.
+///
+/// Without a valid key, nothing names a tenant. An unconfined key adds the objects and usage of all
+/// tenants, and a confined one gets only its own.
 #[utoipa::path(
     get,
     path = "/metrics",
@@ -70,7 +89,33 @@ pub(super) fn router(node: Arc<LocalNode>) -> Router {
         (status = OK, description = "All metrics", body = String, content_type = "text/plain")
     )
 )]
-async fn metrics(State(registry): State<Arc<Registry>>) -> Result<Response, Problem> {
+async fn metrics(
+    State(exporter): State<Arc<Exporter>>,
+    scope: Scope,
+    Extension(peer): Extension<Peer>,
+    identity: Option<Extension<Identity>>,
+) -> Result<Response, Problem> {
+    let scraper = if scope.is_confined {
+        Scraper::Confined(scope.tenant)
+    } else if identity.is_some() || peer == Peer::Socket {
+        Scraper::Operator
+    } else {
+        Scraper::Anonymous
+    };
+    let tenants = exporter.node.view(|view| view.policy().tenants().clone());
+    let audience = Audience {
+        scraper,
+        tenants: tenants.unwrap_or_default(),
+    };
+    let usage = audience.usage(&exporter.node).await;
+    let registry = scrape::registry(move |scrape| {
+        exporter.collect(scrape, &audience);
+        tenants::metrics(scrape, &usage);
+    });
+    respond(registry).await
+}
+
+async fn respond(registry: Registry) -> Result<Response, Problem> {
     let encode = move || {
         let mut text = String::new();
         prometheus_text::encode(&mut text, &registry)
@@ -125,7 +170,6 @@ fn node_metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
     }
     if let Some(broker) = node.broker.admin() {
         broker_metrics(scrape, broker);
-        objects::reader_metrics(scrape, node, &broker.metrics().reader_lag);
     }
 }
 
@@ -744,7 +788,7 @@ mod tests {
             let lost = |reason, count: u64| ([("reason", reason)], ConstCounter::new(count));
             scrape.family("lost_total", "Lost.", [lost("a", 1), lost("b\"\\\n", 0)]);
         });
-        let response = metrics(State(Arc::new(registry))).await.unwrap();
+        let response = respond(registry).await.unwrap();
         let content_type = "text/plain; version=0.0.4; charset=utf-8";
         assert_eq!(response.headers()[CONTENT_TYPE], content_type);
         let body = axum::body::to_bytes(response.into_body(), usize::MAX).await;

@@ -4,7 +4,7 @@
 //! `prometheus-client`. `topology`, `alarms` and `stats` describe the cluster, and are derived from
 //! every node's `report`. `expiry` adds the metrics and alarms for certificates, `objects` those
 //! for streams and queues, and `local_alarms` the other alarms that a node raises about itself.
-//! `pacer` skips the samples of an idle cluster.
+//! `tenants` decides who sees which tenant. `pacer` skips the samples of an idle cluster.
 //! `alarm_history` records when each alarm was active. `backups` watches the last backup's age. `placement` covers zones and replication.
 
 mod alarm;
@@ -23,6 +23,7 @@ pub(super) mod report;
 mod scrape;
 pub(super) mod scrub;
 pub(super) mod stats;
+mod tenants;
 mod topology;
 
 use std::sync::Arc;

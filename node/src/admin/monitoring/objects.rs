@@ -6,8 +6,8 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use quorate_admin::api::Severity::{Critical, Warning};
 use quorate_admin::api::{Alarm, PublisherShare, Severity};
-use quorate_broker::ReaderLag;
-use quorate_model::ids::ObjectId;
+use quorate_model::access::Tenants;
+use quorate_model::ids::{ObjectId, TenantId};
 use quorate_model::message_log::LogAlarm;
 use quorate_model::message_log::objects::ObjectStats;
 use quorate_model::object::{
@@ -16,9 +16,10 @@ use quorate_model::object::{
 
 use super::alarm::alarm;
 use super::scrape::Scrape;
+use super::tenants::{Audience, Scraper};
 use crate::admin::local_node::LocalNode;
 use crate::admin::objects::publishers::{
-    dead_letter_share, delayed_share, full_in_secs, message_share,
+    Naming, dead_letter_share, delayed_share, full_in_secs, message_share,
 };
 use crate::terminal::rough_duration;
 
@@ -41,6 +42,7 @@ struct State<'a> {
     object: &'a Object,
     status: &'a ObjectStatus,
     usage: &'a ObjectUsage,
+    naming: Naming<'a>,
 }
 
 /// A part of an object's state that raises an alarm.
@@ -138,13 +140,14 @@ fn time_left(state: State<'_>) -> Option<String> {
 
 fn largest_in_messages(state: State<'_>) -> Option<(PublisherShare, &'static str)> {
     let holding = state.usage.largest.first()?;
-    Some((message_share(state.object, holding), "its messages are"))
+    let share = message_share(state.object, holding, state.naming);
+    Some((share, "its messages are"))
 }
 
 fn largest_in_dead_letters(state: State<'_>) -> Option<(PublisherShare, &'static str)> {
     let holding = state.usage.largest_in_dead_letters.first()?;
     Some((
-        dead_letter_share(state.object, holding),
+        dead_letter_share(state.object, holding, state.naming),
         "its dead letters are",
     ))
 }
@@ -169,13 +172,19 @@ fn make_room(object: &Object) -> String {
 
 pub(super) fn alarms(node: &LocalNode, publishers: Publishers) -> Vec<Alarm> {
     let mut catalog = Catalog::default();
+    let mut tenants = Tenants::default();
     let mut lacks_disk = false;
     let mut is_capped = false;
     node.cluster.view(|view| {
         catalog = view.catalog().clone();
+        tenants = view.policy().tenants().clone();
         lacks_disk = view.alarms().any(LogAlarm::is_about_objects);
         is_capped = !view.log_limits().capping_shards.is_empty();
     });
+    let naming = Naming {
+        tenants: &tenants,
+        viewer: TenantId::DEFAULT,
+    };
     let mut alarms = Vec::new();
     if lacks_disk {
         alarms.push(alarm(
@@ -190,6 +199,7 @@ pub(super) fn alarms(node: &LocalNode, publishers: Publishers) -> Vec<Alarm> {
         catalog.status(ObjectId::DELAYED),
         catalog.usage(ObjectId::DELAYED),
         publishers,
+        naming,
     ));
     let mut ids: BTreeSet<ObjectId> = catalog.statuses().map(|(id, _)| id.object()).collect();
     ids.extend(catalog.usages().map(|(id, _)| id.object()));
@@ -205,6 +215,7 @@ pub(super) fn alarms(node: &LocalNode, publishers: Publishers) -> Vec<Alarm> {
         object,
         status,
         usage,
+        naming,
     });
     let states = Vec::from_iter(states);
     for condition in &CONDITIONS {
@@ -269,6 +280,7 @@ fn delayed_alarm(
     status: &ObjectStatus,
     usage: &ObjectUsage,
     publishers: Publishers,
+    naming: Naming<'_>,
 ) -> Option<Alarm> {
     let (severity, summary) = if status.fill != Fill::HasRoom {
         (
@@ -291,7 +303,7 @@ fn delayed_alarm(
     if publishers == Publishers::Named
         && let Some(holding) = usage.largest.first()
     {
-        let share = delayed_share(holding);
+        let share = delayed_share(holding, naming);
         summary = format!(
             "{summary}; {}% of the delayed messages are from {}",
             share.percent, share.description
@@ -305,16 +317,15 @@ fn delayed_alarm(
 
 pub(super) type Labels = Vec<(&'static str, String)>;
 
-/// Only an object that has had several partitions has a series for each.
-pub(super) fn labels(catalog: &Catalog, partition: &Object) -> Labels {
-    let mut labels = vec![
-        ("kind", partition.spec.kind().to_string()),
-        ("name", partition.name.to_string()),
-    ];
+/// Only an object that has had several partitions has a series for each. `None` if the scrape must
+/// not show the object.
+pub(super) fn labels(catalog: &Catalog, partition: &Object, audience: &Audience) -> Option<Labels> {
+    let mut labels = audience.labels(&partition.name)?;
+    labels.insert(0, ("kind", partition.spec.kind().to_string()));
     if catalog.partitions_of(partition.id).nth(1).is_some() {
         labels.push(("partition", partition.id.partition_number().to_string()));
     }
-    labels
+    Some(labels)
 }
 
 /// The source of one partition's series.
@@ -393,7 +404,7 @@ const COUNTERS: [Metric; 3] = [
 ];
 
 /// Each core exports those of the partitions that it stores.
-pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
+pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode, audience: &Audience) {
     let Ok(core) = node.core() else {
         return;
     };
@@ -405,6 +416,9 @@ pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
         .iter()
         .flat_map(|object| catalog.partitions_of(object.id))
     {
+        let Some(labels) = labels(&catalog, object, audience) else {
+            continue;
+        };
         let tables = tables_by_shard
             .entry(*shard)
             .or_insert_with(|| core.object_tables(object.id));
@@ -414,7 +428,7 @@ pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
         let stats = tables.stats(object.id);
         let limited = catalog.stream_of(&object.spec).unwrap_or(object);
         rows.push(Row {
-            labels: labels(&catalog, object),
+            labels,
             max_bytes: limited.spec.max_bytes,
             age_ms: stats.oldest.map_or(0, |oldest| now.millis_since(oldest)),
             stats,
@@ -434,7 +448,8 @@ pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
         scrape.family(name, help, series);
     }
     usage_metrics(scrape, &rows);
-    if let Some(tables) = core.object_tables(ObjectId::DELAYED) {
+    let is_confined = matches!(audience.scraper, Scraper::Confined(_));
+    if !is_confined && let Some(tables) = core.object_tables(ObjectId::DELAYED) {
         scrape.gauge(
             "quorate_delayed_messages",
             "Number of delayed messages that have not been published yet.",
@@ -464,12 +479,16 @@ fn usage_metrics(scrape: &mut Scrape<'_>, rows: &[Row<'_>]) {
 }
 
 /// A stream without a reader here has no series, or each node would export one for every stream.
-pub(super) fn reader_metrics(scrape: &mut Scrape<'_>, node: &LocalNode, lag: &ReaderLag) {
+pub(super) fn reader_metrics(scrape: &mut Scrape<'_>, node: &LocalNode, audience: &Audience) {
+    let Some(broker) = node.broker.admin() else {
+        return;
+    };
+    let lag = &broker.metrics().reader_lag;
     let catalog = node.view(|view| view.catalog().clone()).unwrap_or_default();
     let now = node.cluster.clock().now();
     let series = catalog.iter().filter_map(|object| {
         let lag_ms = lag.max_ms(object.id, now)?;
-        let labels = [("name", object.name.to_string())];
+        let labels = audience.labels(&object.name)?;
         Some((labels, ConstGauge::new(lag_ms / 1_000)))
     });
     scrape.family(
@@ -481,10 +500,20 @@ pub(super) fn reader_metrics(scrape: &mut Scrape<'_>, node: &LocalNode, lag: &Re
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use quorate_model::ids::Timestamp;
     use quorate_model::object::{Holding, MAX_OBJECTS, ObjectName, ObjectSpec, Publisher};
 
     use super::*;
+
+    fn naming() -> Naming<'static> {
+        static TENANTS: LazyLock<Tenants> = LazyLock::new(Tenants::default);
+        Naming {
+            tenants: &TENANTS,
+            viewer: TenantId::DEFAULT,
+        }
+    }
 
     fn queue() -> Object {
         Object {
@@ -518,6 +547,7 @@ mod tests {
             object: &object,
             status,
             usage: &usage,
+            naming: naming(),
         };
         let mut alarms = Vec::new();
         for condition in &CONDITIONS {
@@ -536,6 +566,7 @@ mod tests {
             object: &object,
             status: catalog.status(object.id),
             usage: catalog.usage(object.id),
+            naming: naming(),
         };
         for condition in &CONDITIONS {
             let states = std::iter::repeat_n(state, MAX_OBJECTS);
@@ -576,11 +607,12 @@ mod tests {
             refused_keys: vec![1],
             ..ObjectStatus::default()
         };
-        let named = delayed_alarm(&status, &flood_usage(), Publishers::Named).unwrap();
+        let named = delayed_alarm(&status, &flood_usage(), Publishers::Named, naming()).unwrap();
         let cause = "93% of the delayed messages are from user \"noisy\"";
         assert!(named.summary.ends_with(cause));
         assert!(named.action.contains("`quorate user revoke noisy --purge`"));
-        let withheld = delayed_alarm(&status, &flood_usage(), Publishers::Withheld).unwrap();
+        let withheld =
+            delayed_alarm(&status, &flood_usage(), Publishers::Withheld, naming()).unwrap();
         assert!(!format!("{withheld:?}").contains("noisy"));
     }
 

@@ -24,6 +24,7 @@ use super::objects::{self, Publishers};
 use super::placement;
 use super::report::Report;
 use super::scrub;
+use super::tenants::name_tenants;
 use crate::admin::cluster::role_names;
 use crate::admin::fault_tolerance;
 use crate::admin::local_node::{LocalNode, Router};
@@ -129,6 +130,7 @@ impl Survey {
             .map(|(member, report)| (member.name.to_string(), report));
         let mut node_alarms = alarms::evaluate(&topology, &by_name.collect());
         node_alarms.extend(node.view(|view| placement::alarms(view, topology.survives.as_ref()))?);
+        let tenants = node.view(|view| view.policy().tenants().clone())?;
         let all_alarms = |publishers| {
             let mut alarms = node_alarms.clone();
             alarms.extend(objects::alarms(node, publishers));
@@ -136,6 +138,9 @@ impl Survey {
             if publishers == Publishers::Withheld {
                 alarms.retain(|alarm| alarm.name != STREAM_SCANNED);
                 alarms.iter_mut().for_each(scrub::withhold_names);
+            }
+            for alarm in &mut alarms {
+                name_tenants(alarm, &tenants);
             }
             alarms.sort_by_key(|alarm| alarm.severity);
             alarms

@@ -6,17 +6,23 @@
 use axum::Json;
 use axum::extract::State;
 use quorate_admin::QueryParams;
-use quorate_admin::api::{ApplyOptions, ApplyPlan, Code, Declarations, DiscardOptions, Problem};
+use quorate_admin::api::{
+    ApplyOptions, ApplyPlan, Code, Declarations, DiscardOptions, Problem, TenantParam,
+};
+use quorate_model::object::{CatalogCommand, CatalogRejection, PayloadSchema};
 use quorate_model::state::command::Command;
-use quorate_model::state::reply::Reply;
+use quorate_model::state::reply::{Rejection, Reply};
 use utoipa_axum::routes;
 
+use super::audience::{is_visible, local_tenants};
 use super::declarations::{Change, DeclaredObjects};
-use super::{catalog, edits, loss, stream_sinks};
+use super::{catalog, edits, loss, schemas, stream_sinks};
 use crate::admin::access::{blocking, confirm};
 use crate::admin::caller::Caller;
 use crate::admin::discard;
 use crate::admin::local_node::{HandlerState, LocalNode, Router, log_change};
+use crate::admin::problems::from_rejection;
+use crate::admin::scope::Scope;
 
 /// Keeps a Raft entry within its limit even if every change is of the largest size.
 const MAX_BATCH_CHANGES: usize = 20;
@@ -27,14 +33,18 @@ pub(super) fn router() -> Router {
         .routes(routes!(import_declarations))
 }
 
-/// Get all streams, queues, sinks and sources as a file of declarations, without secrets.
+/// Get all streams, queues, sinks, sources and schemas as a file of declarations, without secrets.
 #[utoipa::path(
     get, path = "/api/v1/declarations", tag = "streams and queues",
+    params(TenantParam),
     responses((status = OK, body = Declarations), Problem)
 )]
-async fn export_declarations(State(node): HandlerState) -> Result<Json<Declarations>, Problem> {
+async fn export_declarations(
+    State(node): HandlerState,
+    scope: Scope,
+) -> Result<Json<Declarations>, Problem> {
     let catalog = catalog::local(&node)?;
-    let toml = blocking(move || Ok(DeclaredObjects::of(catalog.iter()).to_toml())).await?;
+    let toml = blocking(move || Ok(DeclaredObjects::of(&catalog, scope).to_toml())).await?;
     Ok(Json(Declarations { toml }))
 }
 
@@ -42,30 +52,42 @@ async fn export_declarations(State(node): HandlerState) -> Result<Json<Declarati
 ///
 /// Each `[[stream]]`, `[[queue]]`, `[[sink]]` or `[[source]]` table has the fields of
 /// `ObjectSettings`. An omitted setting means its default, except for `original_topics` and a
-/// sink's `overflow`. No connection is tested.
+/// sink's `overflow`. A `[[schema]]` table has those of `NewSchema`, and is never pruned. No
+/// connection is tested.
 #[utoipa::path(
     post, path = "/api/v1/declarations/import", tag = "streams and queues",
-    params(ApplyOptions, DiscardOptions),
+    params(ApplyOptions, DiscardOptions, TenantParam),
     request_body(content = String, content_type = "text/plain", description = "The file"),
     responses((status = OK, body = ApplyPlan), Problem)
 )]
 async fn import_declarations(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     QueryParams(options): QueryParams<ApplyOptions>,
     text: String,
 ) -> Result<Json<ApplyPlan>, Problem> {
-    let declared = blocking(move || DeclaredObjects::parse(&text)).await?;
-    apply(&node, &caller, &declared, options).await.map(Json)
+    let mut declared = blocking(move || DeclaredObjects::parse_in(scope, &text)).await?;
+    declared.fit_into(local_tenants(&node)?.quotas(scope.tenant));
+    apply(&node, &caller, scope, &declared, options)
+        .await
+        .map(Json)
 }
 
-/// Applies the file in this core's configuration, which deletes nothing.
+/// Applies the file in this core's configuration to the default tenant. It deletes nothing.
 pub(crate) async fn apply_declarations_file(
     node: &LocalNode,
     declared: &DeclaredObjects,
 ) -> Result<ApplyPlan, Problem> {
     let caller = Caller::local(node.config.node.name.as_str());
-    let result = apply(node, &caller, declared, ApplyOptions::default()).await;
+    let result = apply(
+        node,
+        &caller,
+        Scope::DEFAULT,
+        declared,
+        ApplyOptions::default(),
+    )
+    .await;
     result.map_err(|mut problem| {
         if problem.discards.is_some() {
             let advice = "; to proceed anyway, start the file with `discard_messages = true`";
@@ -78,13 +100,14 @@ pub(crate) async fn apply_declarations_file(
 async fn apply(
     node: &LocalNode,
     caller: &Caller,
+    scope: Scope,
     declared: &DeclaredObjects,
     options: ApplyOptions,
 ) -> Result<ApplyPlan, Problem> {
     let version = catalog::cluster_version(node).await?;
     let (before, secrets) = catalog::current_with_secrets(node).await?;
     let mut plan = declared.plan(
-        before.iter(),
+        before.iter().filter(|object| is_visible(object, scope)),
         &secrets,
         before.schemas(),
         options.prune,
@@ -97,25 +120,29 @@ async fn apply(
     if !declared.discard_messages {
         discard::check(caller, loss::of_changes(node, &before, &plan.changes)).await?;
     }
+    for schema in &plan.schemas {
+        commit(node, caller, vec![Step::add_schema(schema)]).await?;
+    }
     for batch in plan.changes.chunks_mut(MAX_BATCH_CHANGES) {
         edits::set_boundaries(node, batch).await?;
-        commit(node, caller, batch).await?;
+        commit(node, caller, batch.iter().map(Step::of).collect()).await?;
     }
     // Only the outcome counts: a change is also rejected if another core has applied the same file.
     let (after, secrets) = catalog::current_with_secrets(node).await?;
     let revision = node.view(|view| view.revision())?;
     let remaining = declared.plan(
-        after.iter(),
+        after.iter().filter(|object| is_visible(object, scope)),
         &secrets,
         after.schemas(),
         options.prune,
         version,
     )?;
-    if let Some(Change { info, .. }) = remaining.changes.first() {
-        let error = format!(
-            "{} `{}` conflicts with a concurrent change",
-            info.kind, info.name
-        );
+    let change = remaining.changes.first();
+    let object = change.map(|Change { info, .. }| format!("{} `{}`", info.kind, info.name));
+    let schema = remaining.schemas.first();
+    let schema = schema.map(|schema| format!("schema `{}`", schema.id.name.plain()));
+    if let Some(subject) = schema.or(object) {
+        let error = format!("{subject} conflicts with a concurrent change");
         return Err(Problem::new(Code::TryAgain, error).with_hint("apply the file again"));
     }
     // An empty plan waits too, because the attempt that made the changes may not have.
@@ -123,21 +150,62 @@ async fn apply(
     Ok(plan.into_info())
 }
 
-/// A rejected change is skipped, and leaves no audit entry.
-async fn commit(node: &LocalNode, caller: &Caller, changes: &[Change]) -> Result<(), Problem> {
+/// A command with its audit entry.
+struct Step {
+    action: String,
+    target: String,
+    command: CatalogCommand,
+}
+
+impl Step {
+    fn of(change: &Change) -> Self {
+        Self {
+            action: change.audit_action(),
+            target: change.audit_target(),
+            command: change.command.clone(),
+        }
+    }
+
+    fn add_schema(schema: &PayloadSchema) -> Self {
+        let is_new = schema.id.version == 1;
+        let action = if is_new { "create" } else { "update" };
+        Self {
+            action: format!("schema.{action}"),
+            target: schemas::audit_target(&schema.id),
+            command: CatalogCommand::AddSchema {
+                id: schema.id.clone(),
+                descriptor_set: schema.descriptor_set.clone(),
+            },
+        }
+    }
+}
+
+/// A rejected step leaves no audit entry. It is skipped if a concurrent change can be the cause.
+async fn commit(node: &LocalNode, caller: &Caller, steps: Vec<Step>) -> Result<(), Problem> {
     let mut commands = Vec::new();
     let mut records = Vec::new();
-    for change in changes {
-        let record = node.audit_record(caller, &change.audit_action(), change.audit_target());
-        let command = Command::Catalog(Box::new(change.command.clone()));
+    for step in steps {
+        let record = node.audit_record(caller, &step.action, step.target);
+        let command = Command::Catalog(Box::new(step.command));
         records.push((commands.len(), record.clone()));
         commands.extend(command.audited(Some(record)));
     }
     let replies = node.propose(commands).await?.replies;
+    let mut failure = None;
     for (index, record) in records {
-        if !matches!(replies.get(index), Some(Reply::Rejected(_))) {
-            log_change(&record);
+        match replies.get(index) {
+            Some(Reply::Rejected(rejection)) if is_race(rejection) => {}
+            Some(Reply::Rejected(rejection)) => failure = failure.or(Some(rejection)),
+            _ => log_change(&record),
         }
     }
-    Ok(())
+    failure.map_or(Ok(()), |rejection| Err(from_rejection(rejection)))
+}
+
+const fn is_race(rejection: &Rejection) -> bool {
+    use CatalogRejection::{Changed, Deleted, Exists};
+    matches!(
+        rejection,
+        Rejection::Catalog(Exists(..) | Changed | Deleted)
+    )
 }

@@ -8,15 +8,17 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quorate_admin::api::{BulkQuery, BulkResult, MessageSelector, Problem};
-use quorate_model::ids::{ObjectId, Offset};
+use quorate_model::ids::{ObjectId, Offset, TenantId};
 use quorate_model::message_log::objects::{BulkAction, MessageFilter, Selection};
 use quorate_model::object::{ObjectKind, PartitionOffset};
 
+use super::audience::Audience;
 use super::catalog;
 use super::messages::Scan;
 use crate::admin::caller::Caller;
 use crate::admin::discard::{self, Loss, uncounted};
 use crate::admin::local_node::LocalNode;
+use crate::admin::scope::Scope;
 
 /// Leaves a margin before the timeout of `discard::check`.
 const COUNT_TIME_LIMIT: Duration = Duration::from_secs(7);
@@ -33,6 +35,7 @@ pub(super) enum Operation {
 /// The object of an operation.
 struct Subject<'a> {
     id: ObjectId,
+    /// In its stored form, for the audit log.
     name: &'a str,
     /// Says where the messages are, in the confirmation of a purge.
     place: String,
@@ -42,12 +45,13 @@ struct Subject<'a> {
 pub(super) async fn run(
     node: &LocalNode,
     caller: &Caller,
+    scope: Scope,
     kind: ObjectKind,
     name: &str,
     operation: Operation,
     query: BulkQuery,
 ) -> Result<BulkResult, Problem> {
-    let object = catalog::find(&catalog::current(node).await?, kind, name)?;
+    let object = catalog::find(&catalog::current(node).await?, scope, kind, name)?;
     let place = if operation == Operation::PurgeMessages {
         format!("of {kind} `{name}`")
     } else {
@@ -55,25 +59,65 @@ pub(super) async fn run(
     };
     let subject = Subject {
         id: object.id,
-        name,
+        name: object.name.as_str(),
         place,
         audit_action: operation.audit_action(kind),
     };
-    run_on(node, caller, subject, operation, query).await
+    let selected = Selected::parse(&Audience::of(node, &object)?, operation, query)?;
+    run_on(node, caller, subject, operation, selected).await
 }
 
+/// Cancels the delayed messages of `tenant` that `query` selects, or else all of them.
 pub(super) async fn cancel_delayed(
     node: &LocalNode,
     caller: &Caller,
-    query: BulkQuery,
+    tenant: TenantId,
+    query: Option<BulkQuery>,
 ) -> Result<BulkResult, Problem> {
+    let operation = Operation::PurgeMessages;
+    let mut selected = match query {
+        Some(query) => Selected::parse(&Audience::Tenant(tenant), operation, query)?,
+        None => Selected {
+            filter: MessageFilter::default(),
+            range: None,
+            description: String::from("all"),
+        },
+    };
+    selected.filter.tenant = Some(tenant);
+    let name = tenant.qualify("$delayed");
     let subject = Subject {
         id: ObjectId::DELAYED,
-        name: "$delayed",
+        name: &name,
         place: String::from("scheduled for later"),
         audit_action: "delayed.cancel",
     };
-    run_on(node, caller, subject, Operation::PurgeMessages, query).await
+    run_on(node, caller, subject, operation, selected).await
+}
+
+/// The messages that an operation affects.
+struct Selected {
+    filter: MessageFilter,
+    range: Option<Range<PartitionOffset>>,
+    /// For the audit log.
+    description: String,
+}
+
+impl Selected {
+    fn parse(audience: &Audience, operation: Operation, query: BulkQuery) -> Result<Self, Problem> {
+        let selector = MessageSelector {
+            user: query.user,
+            client: query.client,
+            reason: query.reason,
+        };
+        let description = operation.describe(&selector);
+        let filter = audience.filter(selector)?;
+        check_filter(&filter)?;
+        Ok(Self {
+            filter,
+            range: query.from.as_deref().map(parse_range).transpose()?,
+            description,
+        })
+    }
 }
 
 async fn run_on(
@@ -81,17 +125,14 @@ async fn run_on(
     caller: &Caller,
     subject: Subject<'_>,
     operation: Operation,
-    query: BulkQuery,
+    selected: Selected,
 ) -> Result<BulkResult, Problem> {
-    let filter = MessageFilter {
-        principal: query.user,
-        client_id: query.client,
-        reason: query.reason,
-        omits_events: false,
-    };
-    check_filter(&filter)?;
-    let range = query.from.as_deref().map(parse_range).transpose()?;
-    let target = format!("{}: {}", subject.name, operation.describe(&filter));
+    let Selected {
+        filter,
+        range,
+        description,
+    } = selected;
+    let target = format!("{}: {description}", subject.name);
     let mut scan = Scan::new(node, subject.id, operation.selection(), filter, range).await?;
     if operation.action() == BulkAction::Purge {
         discard::check(caller, count(node, &subject.place, scan.clone())).await?;
@@ -198,15 +239,15 @@ impl Operation {
     }
 
     /// For the audit log.
-    fn describe(self, filter: &MessageFilter) -> String {
+    fn describe(self, selector: &MessageSelector) -> String {
         let mut text = String::from(match self {
             Self::RetryDeadLetters | Self::PurgeDeadLetters => "dead letters",
             Self::PurgeMessages => "messages",
         });
         for (label, value) in [
-            ("user", &filter.principal),
-            ("client", &filter.client_id),
-            ("reason", &filter.reason),
+            ("user", &selector.user),
+            ("client", &selector.client),
+            ("reason", &selector.reason),
         ] {
             if let Some(value) = value {
                 // The count, which follows, must not be cut off.

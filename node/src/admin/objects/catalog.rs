@@ -14,6 +14,7 @@ use quorate_admin::api::{
     PartitionInfo, PartitionState, Problem, TestOptions, UpdateOptions, WorkerInfo, WorkerState,
 };
 use quorate_connectors::escaping;
+use quorate_model::access::Tenants;
 use quorate_model::ids::{NodeId, ObjectId};
 use quorate_model::message_log::objects::{ObjectStats, PendingAction};
 use quorate_model::object::{
@@ -23,12 +24,15 @@ use quorate_model::object::{
 use quorate_model::state::command::Command;
 use tokio::time::timeout;
 
+use super::audience::{is_visible, local_tenants};
 use super::declarations::{Change, StoredSecrets};
+use super::publishers::Naming;
 use super::{edits, loss, messages, placement, publishers, settings, stream_sinks, workers};
 use crate::admin::access::confirm;
 use crate::admin::caller::Caller;
 use crate::admin::discard;
 use crate::admin::local_node::LocalNode;
+use crate::admin::scope::Scope;
 
 /// After this time, objects are described without their statistics.
 const STATS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -64,8 +68,14 @@ pub(super) async fn current_with_secrets(
     .await
 }
 
-pub(super) fn find(catalog: &Catalog, kind: ObjectKind, name: &str) -> Result<Object, Problem> {
-    let object = catalog.find(kind, &settings::parse_name(name)?);
+pub(super) fn find(
+    catalog: &Catalog,
+    scope: Scope,
+    kind: ObjectKind,
+    name: &str,
+) -> Result<Object, Problem> {
+    let object = catalog.find(kind, &settings::parse_name(scope.tenant, name)?);
+    let object = object.filter(|object| is_visible(object, scope));
     object.cloned().ok_or_else(|| {
         Problem::new(Code::NotFound, format!("there is no {kind} named `{name}`"))
             .with_hint(format!("run `quorate {kind} list` to see the names"))
@@ -74,6 +84,7 @@ pub(super) fn find(catalog: &Catalog, kind: ObjectKind, name: &str) -> Result<Ob
 
 pub(super) async fn list(
     node: &LocalNode,
+    scope: Scope,
     kind: ObjectKind,
     search: &str,
     page: &PageRequest,
@@ -81,24 +92,25 @@ pub(super) async fn list(
     let catalog = local(node)?;
     let search = search.to_ascii_lowercase();
     let mut objects: Vec<&Object> = catalog.iter().collect();
-    objects.retain(|object| object.spec.kind() == kind);
-    objects.retain(|object| object.name.as_str().to_ascii_lowercase().contains(&search));
+    objects.retain(|object| object.spec.kind() == kind && is_visible(object, scope));
+    objects.retain(|object| object.name.plain().to_ascii_lowercase().contains(&search));
     let total = objects.len() as u64;
     let from = page.from.as_deref().unwrap_or_default();
-    objects.retain(|object| object.name.as_str() >= from);
+    objects.retain(|object| object.name.plain() >= from);
     objects.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-    let next = page.truncate(&mut objects, |object| object.name.to_string());
+    let next = page.truncate(&mut objects, |object| object.name.plain().to_owned());
     let items = describe(node, &catalog, &objects).await;
     Ok(ObjectPage { items, total, next })
 }
 
 pub(super) async fn show(
     node: &LocalNode,
+    scope: Scope,
     kind: ObjectKind,
     name: &str,
 ) -> Result<ObjectInfo, Problem> {
     let catalog = local(node)?;
-    let object = find(&catalog, kind, name)?;
+    let object = find(&catalog, scope, kind, name)?;
     let mut infos = describe(node, &catalog, &[&object]).await;
     Ok(infos.remove(0))
 }
@@ -107,6 +119,7 @@ async fn describe(node: &LocalNode, catalog: &Catalog, objects: &[&Object]) -> V
     let stats = available_stats(node, catalog, objects);
     let (stats, mut workers) = tokio::join!(stats, workers::statuses(node, objects));
     let nodes = workers::nodes_of(node, objects);
+    let tenants = local_tenants(node).unwrap_or_default();
     let mut infos = Vec::new();
     for object in objects {
         let ids = Vec::from_iter(catalog.partitions_of(object.id).map(Partition::id));
@@ -120,7 +133,7 @@ async fn describe(node: &LocalNode, catalog: &Catalog, objects: &[&Object]) -> V
         let connector = connector_info(node, object, worker, &partitions);
         let stats = all_stats.map(messages::total);
         infos.push(object_info(
-            node, catalog, object, stats, connector, partitions,
+            node, catalog, &tenants, object, stats, connector, partitions,
         ));
     }
     infos
@@ -150,12 +163,14 @@ fn partition_info(
 pub(super) async fn create(
     node: &LocalNode,
     caller: &Caller,
+    scope: Scope,
     kind: ObjectKind,
     settings: &ObjectSettings,
     test: TestOptions,
 ) -> Result<ObjectInfo, Problem> {
-    let (name, declaration) = settings::parse_new(kind, settings)?;
+    let (name, mut declaration) = settings::parse_new(scope, kind, settings)?;
     let version = cluster_version(node).await?;
+    declaration.fit_into(local_tenants(node)?.quotas(scope.tenant));
     let spec = declaration.into_new(version);
     let catalog = current(node).await?;
     let change = Change::create(name.clone(), spec, catalog.schemas(), version)?;
@@ -169,7 +184,7 @@ pub(super) async fn create(
         needed_move = placement::test_connection(node, &name, spec, secrets).await?;
     }
     commit(node, caller, change).await?;
-    let object = find(&local(node)?, kind, name.as_str())?;
+    let object = find(&local(node)?, scope, kind, name.plain())?;
     if let Some(input) = object.spec.input() {
         stream_sinks::await_start(node, object.id, input).await?;
     }
@@ -177,12 +192,13 @@ pub(super) async fn create(
         placement::relocate(node, &object, needed).await;
     }
     workers::reconcile(node, &object).await;
-    show(node, kind, name.as_str()).await
+    show(node, scope, kind, name.plain()).await
 }
 
 pub(super) async fn update(
     node: &LocalNode,
     caller: &Caller,
+    scope: Scope,
     kind: ObjectKind,
     name: &str,
     settings: &ObjectSettings,
@@ -193,8 +209,8 @@ pub(super) async fn update(
         return Err(Problem::usage(format!("a {kind} cannot be renamed")));
     }
     let (catalog, stored) = current_with_secrets(node).await?;
-    let object = find(&catalog, kind, name)?;
-    let draft = settings::merge(object.spec.clone(), settings)?;
+    let object = find(&catalog, scope, kind, name)?;
+    let draft = settings::merge(object.spec.clone(), scope, settings)?;
     let version = cluster_version(node).await?;
     let mut change = Change::update(&object, draft, &stored, catalog.schemas(), version)?;
     edits::plan(&mut change, options.reprocess, version)?;
@@ -216,18 +232,19 @@ pub(super) async fn update(
         placement::relocate(node, &object, needed).await;
     }
     workers::reconcile(node, &object).await;
-    show(node, kind, name).await
+    show(node, scope, kind, name).await
 }
 
 pub(super) async fn set_paused(
     node: &LocalNode,
     caller: &Caller,
+    scope: Scope,
     kind: ObjectKind,
     name: &str,
     is_paused: bool,
 ) -> Result<ObjectInfo, Problem> {
     let (catalog, mut stored) = current_with_secrets(node).await?;
-    let object = find(&catalog, kind, name)?;
+    let object = find(&catalog, scope, kind, name)?;
     let mut spec = object.spec.clone();
     if let Some(connector) = spec.connector_mut() {
         connector.is_paused = is_paused;
@@ -241,25 +258,27 @@ pub(super) async fn set_paused(
     let verb = if is_paused { "pause" } else { "resume" };
     let action = format!("{kind}.{verb}");
     let (revision, _) = node
-        .commit(caller, &action, name.to_owned(), command)
+        .commit(caller, &action, object.name.to_string(), command)
         .await?;
     confirm(node, revision).await?;
     workers::reconcile(node, &object).await;
-    show(node, kind, name).await
+    show(node, scope, kind, name).await
 }
 
 /// Retries or purges the dead letter `id` of a queue, sink or source, or else all.
 pub(super) async fn resolve(
     node: &LocalNode,
     caller: &Caller,
+    scope: Scope,
     kind: ObjectKind,
     name: &str,
     action: PendingAction,
     id: Option<&str>,
 ) -> Result<MessageCount, Problem> {
-    let object = find(&current(node).await?, kind, name)?;
+    let object = find(&current(node).await?, scope, kind, name)?;
     discard::check(caller, loss::of_pending(node, object.id, action, id)).await?;
-    let resolved = messages::resolve(node, caller, object.id, name, action, id).await?;
+    let resolved =
+        messages::resolve(node, caller, object.id, object.name.as_str(), action, id).await?;
     if let Some(id) = id
         && resolved.count == 0
     {
@@ -273,11 +292,12 @@ pub(super) async fn resolve(
 pub(super) async fn delete(
     node: &LocalNode,
     caller: &Caller,
+    scope: Scope,
     kind: ObjectKind,
     name: &str,
 ) -> Result<(), Problem> {
     let catalog = current(node).await?;
-    let object = find(&catalog, kind, name)?;
+    let object = find(&catalog, scope, kind, name)?;
     if let Some(sink) = catalog.sinks_of(&object).next() {
         let error = CatalogRejection::StreamInUse(sink.name.clone());
         return Err(Problem::new(Code::Conflict, error.to_string()));
@@ -324,6 +344,7 @@ async fn available_stats(
 fn object_info(
     node: &LocalNode,
     catalog: &Catalog,
+    tenants: &Tenants,
     object: &Object,
     stats: Option<ObjectStats>,
     connector: Option<ConnectorInfo>,
@@ -334,12 +355,17 @@ fn object_info(
     let is_stream = spec.kind() == ObjectKind::Stream;
     let status = &catalog.overall_status(object.id);
     let usage = &catalog.overall_usage(object.id);
+    let naming = Naming {
+        tenants,
+        viewer: object.name.tenant(),
+    };
     ObjectInfo {
         id: object.id.get(),
         kind: settings::kind_info(spec.kind()),
-        name: object.name.to_string(),
+        name: object.name.plain().to_owned(),
         created: node.cluster.clock_offset().format(object.created),
-        topics: spec.topics.iter().map(ToString::to_string).collect(),
+        topics: spec.plain_topics(),
+        all_tenants: spec.spans_tenants(),
         max_bytes: spec.max_bytes,
         // The report may be from before the limit was lowered.
         cap_bytes: usage.cap_bytes.filter(|cap| *cap < spec.max_bytes),
@@ -365,12 +391,12 @@ fn object_info(
         largest_publishers: usage
             .largest
             .iter()
-            .map(|holding| publishers::message_share(object, holding))
+            .map(|holding| publishers::message_share(object, holding, naming))
             .collect(),
         dead_letter_publishers: usage
             .largest_in_dead_letters
             .iter()
-            .map(|holding| publishers::dead_letter_share(object, holding))
+            .map(|holding| publishers::dead_letter_share(object, holding, naming))
             .collect(),
     }
 }
@@ -395,7 +421,10 @@ fn connector_info(
         alarm_age: settings::format_age(connector.alarm_age_ms),
         editions: edits::edition_infos(node, &object.spec),
         paused: connector.is_paused,
-        stream: object.spec.input_stream().map(ToString::to_string),
+        stream: object
+            .spec
+            .input_stream()
+            .map(|name| name.plain().to_owned()),
         node: partitions
             .iter()
             .find(is_open)

@@ -2,21 +2,27 @@
 
 use std::collections::BTreeMap;
 
-use quorate_admin::api::{ApplyPlan, ChangeAction, Code, ObjectSettings, PlannedChange, Problem};
+use data_encoding::BASE64;
+use quorate_admin::api::{
+    ApplyPlan, ChangeAction, Code, NewSchema, ObjectSettings, PlannedChange, PlannedSchema, Problem,
+};
 use quorate_connectors::definition::{MASK, check_version, has_masks};
 use quorate_connectors::escaping;
-use quorate_connectors::schemas::pin;
-use quorate_model::ids::ObjectId;
+use quorate_connectors::schemas::{check_replacement, pin};
+use quorate_model::access::TenantQuotas;
+use quorate_model::ids::{ObjectId, Timestamp};
 use quorate_model::object::{
-    CatalogCommand, CatalogRejection, MAX_CONNECTORS, MAX_OBJECTS, MAX_SINKS_PER_STREAM, Object,
-    ObjectKind, ObjectName, ObjectSpec, Options, SchemaRegistry,
+    Catalog, CatalogCommand, CatalogRejection, MAX_CONNECTORS, MAX_OBJECTS, MAX_SINKS_PER_STREAM,
+    Object, ObjectKind, ObjectName, ObjectSpec, Options, PayloadSchema, SchemaId, SchemaRegistry,
 };
 use serde::Deserialize;
 use toml::Spanned;
 
+use super::audience::is_visible;
 use super::edits::{self, Backlog};
-use super::settings::{Declaration, defaults, differences, kind_info, parse_new, seal};
-use super::stream_sinks;
+use super::settings::{Declaration, defaults, differences, kind_info, parse_name, parse_new, seal};
+use super::{schemas, stream_sinks};
+use crate::admin::scope::Scope;
 
 /// Bounds the parser's memory, and leaves over 1 KB for each of `MAX_OBJECTS`.
 const MAX_FILE_BYTES: usize = 16 << 20;
@@ -28,6 +34,8 @@ pub(super) type StoredSecrets = BTreeMap<ObjectId, Options>;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct DeclaredObjects {
     objects: BTreeMap<(ObjectKind, ObjectName), Declaration>,
+    /// The descriptor set of each schema.
+    schemas: BTreeMap<ObjectName, Vec<u8>>,
     /// Whether the file applies even if that discards or alters messages.
     pub(super) discard_messages: bool,
 }
@@ -36,6 +44,7 @@ pub(crate) struct DeclaredObjects {
 #[serde(default, deny_unknown_fields)]
 struct Tables {
     discard_messages: bool,
+    schema: Vec<Spanned<NewSchema>>,
     stream: Vec<Spanned<ObjectSettings>>,
     queue: Vec<Spanned<ObjectSettings>>,
     sink: Vec<Spanned<ObjectSettings>>,
@@ -45,6 +54,7 @@ struct Tables {
 /// A command, with its description for the operator and the audit log.
 #[derive(Debug)]
 pub(super) struct Change {
+    name: ObjectName,
     pub(super) command: CatalogCommand,
     pub(super) info: PlannedChange,
     pub(super) backlog: Backlog,
@@ -52,6 +62,8 @@ pub(super) struct Change {
 
 #[derive(Debug, Default)]
 pub(super) struct Plan {
+    /// The versions to add, before the sinks that use them change.
+    pub(super) schemas: Vec<PayloadSchema>,
     /// Deletions precede creations, for which they may make room.
     pub(super) changes: Vec<Change>,
     unchanged: u64,
@@ -59,7 +71,12 @@ pub(super) struct Plan {
 }
 
 impl DeclaredObjects {
+    /// Parses a file of the cluster's operator, for the default tenant.
     pub(crate) fn parse(text: &str) -> Result<Self, Problem> {
+        Self::parse_in(Scope::DEFAULT, text)
+    }
+
+    pub(super) fn parse_in(scope: Scope, text: &str) -> Result<Self, Problem> {
         if text.len() > MAX_FILE_BYTES {
             let error = format!("the file exceeds {} MiB", MAX_FILE_BYTES >> 20);
             return Err(Problem::usage(error));
@@ -77,7 +94,7 @@ impl DeclaredObjects {
         ] {
             for table in tables {
                 let invalid = |error: &str| error_at(text, table.span().start, error);
-                let parsed = parse_new(kind, table.get_ref());
+                let parsed = parse_new(scope, kind, table.get_ref());
                 let (name, draft) = parsed.map_err(|problem| invalid(&problem.error))?;
                 // A draft that refers to stored secrets can be checked only by `plan`.
                 if !has_masks(&draft.spec) {
@@ -85,23 +102,37 @@ impl DeclaredObjects {
                     sealed.map_err(|problem| invalid(&problem.error))?;
                 }
                 if declared.insert((kind, name.clone()), draft).is_some() {
+                    let name = name.plain();
                     return Err(invalid(&format!("{kind} `{name}` is declared twice")));
                 }
             }
         }
         Ok(Self {
             objects: declared,
+            schemas: parse_schemas(scope, text, &tables.schema)?,
             discard_messages: tables.discard_messages,
         })
     }
 
-    pub(super) fn of<'a>(objects: impl IntoIterator<Item = &'a Object>) -> Self {
-        let entries = objects
-            .into_iter()
-            .map(|object| (key(object), Declaration::of(&object.spec)));
+    pub(super) fn of(catalog: &Catalog, scope: Scope) -> Self {
+        let visible = catalog.iter().filter(|object| is_visible(object, scope));
+        let objects = visible.map(|object| (key(object), Declaration::of(&object.spec)));
+        let mut schemas = BTreeMap::new();
+        // The latest version of each comes last.
+        for schema in catalog.schemas().of_tenant(scope.tenant) {
+            schemas.insert(schema.id.name.clone(), schema.descriptor_set.clone());
+        }
         Self {
-            objects: entries.collect(),
+            objects: objects.collect(),
+            schemas,
             discard_messages: false,
+        }
+    }
+
+    /// See [`Declaration::fit_into`].
+    pub(super) fn fit_into(&mut self, quotas: TenantQuotas) {
+        for declaration in self.objects.values_mut() {
+            declaration.fit_into(quotas);
         }
     }
 
@@ -109,13 +140,51 @@ impl DeclaredObjects {
     pub(super) fn to_toml(&self) -> String {
         let mut text = String::from("# Streams, queues, sinks and sources, for `quorate apply`.\n");
         for ((kind, name), Declaration { spec, .. }) in &self.objects {
+            let name = name.plain();
             let settings = differences(&defaults(*kind), spec).join("\n");
             text.push_str(&format!("\n[[{kind}]]\nname = \"{name}\"\n{settings}\n"));
+        }
+        for (name, descriptor_set) in &self.schemas {
+            let name = name.plain();
+            let base64 = BASE64.encode(descriptor_set);
+            text.push_str(&format!(
+                "\n[[schema]]\nname = \"{name}\"\ndescriptor_set = \"{base64}\"\n"
+            ));
         }
         text
     }
 
-    /// Fails if the catalog would reject any of the changes.
+    /// Adds the new versions to `plan`, and returns the registry that results. No schema is pruned,
+    /// because a sink's waiting messages may need one that no rule names.
+    fn plan_schemas(
+        &self,
+        current: &SchemaRegistry,
+        plan: &mut Plan,
+        cluster_version: u16,
+    ) -> Result<SchemaRegistry, Problem> {
+        let mut resulting = current.clone();
+        for (name, descriptor_set) in &self.schemas {
+            schemas::check_version(cluster_version)?;
+            let latest = current.latest(name);
+            if latest.is_some_and(|latest| latest.descriptor_set == *descriptor_set) {
+                plan.unchanged += 1;
+                continue;
+            }
+            let schema = PayloadSchema {
+                id: SchemaId {
+                    name: name.clone(),
+                    version: latest.map_or(0, |latest| latest.id.version) + 1,
+                },
+                created: Timestamp::default(),
+                descriptor_set: descriptor_set.clone(),
+            };
+            plan.schemas.push(schema.clone());
+            resulting = resulting.with(schema);
+        }
+        Ok(resulting)
+    }
+
+    /// Fails if the catalog would reject any of the changes, unless for a tenant's share or quota.
     pub(super) fn plan<'a>(
         &self,
         existing: impl IntoIterator<Item = &'a Object>,
@@ -125,6 +194,7 @@ impl DeclaredObjects {
         cluster_version: u16,
     ) -> Result<Plan, Problem> {
         let mut plan = Plan::default();
+        let schemas = &self.plan_schemas(schemas, &mut plan, cluster_version)?;
         let mut missing = self.objects.clone();
         let specs = missing.values().map(|draft| &draft.spec);
         let mut connectors = specs.filter_map(ObjectSpec::connector).count();
@@ -147,6 +217,7 @@ impl DeclaredObjects {
                 }
                 None if prunes => plan.changes.push(Change::delete(object)),
                 None => {
+                    check_undeclared(object, &plan.schemas, schemas)?;
                     plan.undeclared += 1;
                     resulting.insert(key(object), &object.spec);
                     connectors += usize::from(object.spec.connector().is_some());
@@ -173,6 +244,42 @@ impl DeclaredObjects {
     }
 }
 
+fn parse_schemas(
+    scope: Scope,
+    text: &str,
+    tables: &[Spanned<NewSchema>],
+) -> Result<BTreeMap<ObjectName, Vec<u8>>, Problem> {
+    let mut declared = BTreeMap::new();
+    for table in tables {
+        let invalid = |problem: Problem| error_at(text, table.span().start, &problem.error);
+        let given = table.get_ref();
+        let name = parse_name(scope.tenant, &given.name).map_err(invalid)?;
+        let descriptor_set =
+            schemas::parse_descriptor_set(&given.descriptor_set).map_err(invalid)?;
+        if declared.insert(name, descriptor_set).is_some() {
+            let error = format!("schema `{}` is declared twice", given.name);
+            return Err(error_at(text, table.span().start, &error));
+        }
+    }
+    Ok(declared)
+}
+
+/// An undeclared sink gets the new versions with its next edit, which must not fail for that.
+fn check_undeclared(
+    object: &Object,
+    added: &[PayloadSchema],
+    registry: &SchemaRegistry,
+) -> Result<(), Problem> {
+    for schema in added {
+        let name = &schema.id.name;
+        if object.spec.schemas().iter().any(|used| used.name == *name) {
+            let checked = check_replacement(&object.spec, name, &schema.descriptor_set, registry);
+            checked.map_err(|error| about(&key(object), Problem::usage(error)))?;
+        }
+    }
+    Ok(())
+}
+
 /// Fails unless each sink among `objects` can read the stream that it names.
 fn check_inputs(
     objects: &BTreeMap<(ObjectKind, ObjectName), &ObjectSpec>,
@@ -185,7 +292,7 @@ fn check_inputs(
         };
         stream_sinks::check_version(cluster_version)?;
         if !objects.contains_key(&(ObjectKind::Stream, stream.clone())) {
-            let error = format!("declare its stream `{stream}` too");
+            let error = format!("declare its stream `{}` too", stream.plain());
             return Err(about(key, Problem::usage(error)));
         }
         let count = sinks.entry(stream).or_default();
@@ -202,7 +309,7 @@ fn key(object: &Object) -> (ObjectKind, ObjectName) {
 }
 
 fn about((kind, name): &(ObjectKind, ObjectName), problem: Problem) -> Problem {
-    let error = format!("{kind} `{name}`: {}", problem.error);
+    let error = format!("{kind} `{}`: {}", name.plain(), problem.error);
     Problem { error, ..problem }
 }
 
@@ -213,7 +320,12 @@ fn error_at(text: &str, position: usize, error: &str) -> Problem {
 
 impl Plan {
     pub(super) fn into_info(self) -> ApplyPlan {
+        let schemas = self.schemas.iter().map(|schema| PlannedSchema {
+            name: schema.id.name.plain().to_owned(),
+            version: schema.id.version,
+        });
         ApplyPlan {
+            schemas: schemas.collect(),
             changes: self.changes.into_iter().map(|change| change.info).collect(),
             unchanged: self.unchanged,
             undeclared: self.undeclared,
@@ -229,10 +341,15 @@ impl Change {
         cluster_version: u16,
     ) -> Result<Self, Problem> {
         check_version(&spec, cluster_version).map_err(Problem::usage)?;
-        pin(&mut spec, schemas).map_err(Problem::usage)?;
+        pin(&mut spec, name.tenant(), schemas).map_err(Problem::usage)?;
         escaping::resolve(&mut spec, None, cluster_version).map_err(Problem::usage)?;
+        if spec.spans_tenants() && cluster_version < 4 {
+            let error = "a sink cannot span all tenants until the upgrade is finalized";
+            return Err(Problem::new(Code::NotAllowed, error));
+        }
         let secrets = seal(&mut spec, &Options::default())?;
         Ok(Self {
+            name: name.clone(),
             info: describe(ChangeAction::Create, &name, &defaults(spec.kind()), &spec),
             backlog: Backlog::Unaffected,
             command: CatalogCommand::Create {
@@ -252,7 +369,7 @@ impl Change {
         cluster_version: u16,
     ) -> Result<Self, Problem> {
         check_version(&spec, cluster_version).map_err(Problem::usage)?;
-        pin(&mut spec, schemas).map_err(Problem::usage)?;
+        pin(&mut spec, object.name.tenant(), schemas).map_err(Problem::usage)?;
         escaping::resolve(&mut spec, Some(&object.spec), cluster_version)
             .map_err(Problem::usage)?;
         let order = |spec: &ObjectSpec| spec.policy().map(|policy| policy.is_ordered);
@@ -264,6 +381,10 @@ impl Change {
         }
         if spec.input_stream() != object.spec.input_stream() {
             let error = CatalogRejection::FixedStream;
+            return Err(Problem::new(Code::Conflict, error.to_string()));
+        }
+        if spec.spans_tenants() != object.spec.spans_tenants() {
+            let error = CatalogRejection::FixedSpan;
             return Err(Problem::new(Code::Conflict, error.to_string()));
         }
         if let Some((new, old)) = spec.input_mut().zip(object.spec.input()) {
@@ -295,6 +416,7 @@ impl Change {
             secrets,
         };
         Ok(Self {
+            name: object.name.clone(),
             command,
             info,
             backlog: Backlog::Unaffected,
@@ -303,6 +425,7 @@ impl Change {
 
     pub(super) fn delete(object: &Object) -> Self {
         Self {
+            name: object.name.clone(),
             info: describe(
                 ChangeAction::Delete,
                 &object.name,
@@ -320,9 +443,9 @@ impl Change {
 
     pub(super) fn audit_target(&self) -> String {
         if self.info.settings.is_empty() {
-            return self.info.name.clone();
+            return self.name.to_string();
         }
-        format!("{}: {}", self.info.name, self.info.settings.join(", "))
+        format!("{}: {}", self.name, self.info.settings.join(", "))
     }
 }
 
@@ -335,14 +458,14 @@ fn describe(
     PlannedChange {
         action,
         kind: kind_info(new.kind()),
-        name: name.to_string(),
+        name: name.plain().to_owned(),
         settings: differences(old, new),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::ids::Timestamp;
+    use quorate_model::ids::TenantId;
 
     use super::*;
 
@@ -393,6 +516,86 @@ mod tests {
         );
         let declared = DeclaredObjects::parse(&text).unwrap();
         assert_eq!(DeclaredObjects::parse(&declared.to_toml()), Ok(declared));
+    }
+
+    const ACME: Scope = Scope {
+        tenant: TenantId::new(1),
+        is_confined: true,
+    };
+
+    #[test]
+    fn tenants_file_is_stored_qualified_and_exported_plain() {
+        let text = format!(
+            "{STREAM}[[sink]]\nname = 'b'\nstream = 'a'\nurl = 'http://h'\n\
+             sql = 'SELECT * FROM \"t/1\"'\n\
+             [[source]]\nname = 'c'\nurl = 'mqtt://h'\ntopics = ['up/#']\n"
+        );
+        let declared = DeclaredObjects::parse_in(ACME, &text).unwrap();
+        for ((kind, name), draft) in &declared.objects {
+            assert_eq!(name.tenant(), ACME.tenant);
+            let is_qualified = draft.spec.topics[0].tenant() == ACME.tenant;
+            assert_eq!(is_qualified, *kind != ObjectKind::Source);
+        }
+        let in_default_tenant = DeclaredObjects::parse(&text).unwrap();
+        assert_eq!(declared.to_toml(), in_default_tenant.to_toml());
+    }
+
+    #[test]
+    fn only_the_clusters_operator_declares_a_sink_over_all_tenants() {
+        let text = "[[sink]]\nname = 'a'\ntopics = ['t/#']\nurl = 'http://h'\nall_tenants = true\n";
+        let declared = DeclaredObjects::parse(text).unwrap();
+        assert!(
+            declared
+                .objects
+                .values()
+                .all(|draft| draft.spec.spans_tenants())
+        );
+        assert_eq!(DeclaredObjects::parse(&declared.to_toml()), Ok(declared));
+
+        let confined = Scope {
+            is_confined: true,
+            ..Scope::DEFAULT
+        };
+        let in_tenant = Scope {
+            is_confined: false,
+            ..ACME
+        };
+        for scope in [ACME, confined, in_tenant] {
+            assert!(DeclaredObjects::parse_in(scope, text).is_err());
+        }
+        assert!(DeclaredObjects::parse(&format!("{text}stream = 's'")).is_err());
+        assert!(plan(text, &text.replace("true", "false"), false).is_err());
+    }
+
+    #[test]
+    fn omitted_size_fits_the_storage_quota_and_leaves_an_existing_limit() {
+        let mut declared = DeclaredObjects::parse_in(ACME, STREAM).unwrap();
+        declared.fit_into(TenantQuotas {
+            max_stored_bytes: Some(50_000),
+            ..TenantQuotas::default()
+        });
+        let (_, draft) = declared.objects.pop_first().unwrap();
+        let mut existing = draft.clone().into_new(4);
+        assert_eq!(existing.max_bytes, 5_000);
+        existing.max_bytes = 20_000;
+        assert_eq!(draft.into_update_of(&existing).max_bytes, 20_000);
+    }
+
+    #[test]
+    fn declared_schema_gets_a_version_only_if_it_differs() {
+        // A file `m.proto` with an empty message `M`.
+        let base64 = BASE64.encode(b"\x0a\x0e\x0a\x07m.proto\x22\x03\x0a\x01M");
+        let text = format!("[[schema]]\nname = 's'\ndescriptor_set = '{base64}'\n");
+        let declared = DeclaredObjects::parse_in(ACME, &text).unwrap();
+        let added = |registry: &SchemaRegistry| {
+            let plan = declared.plan([], &StoredSecrets::new(), registry, true, 4);
+            plan.unwrap().schemas
+        };
+        let first = added(&SchemaRegistry::default()).remove(0);
+        assert_eq!(first.id.name.tenant(), ACME.tenant);
+        assert!(added(&SchemaRegistry::default().with(first)).is_empty());
+        let exported = declared.to_toml();
+        assert_eq!(DeclaredObjects::parse_in(ACME, &exported), Ok(declared));
     }
 
     #[test]

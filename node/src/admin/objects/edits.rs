@@ -6,11 +6,14 @@ use quorate_model::ids::{Offset, Timestamp};
 use quorate_model::message_log::objects::{ListRequest, ObjectRequest, ObjectResponse, Selection};
 use quorate_model::object::{CatalogCommand, ObjectKind, ObjectSpec, PartitionOffset};
 
+use super::audience::local_tenants;
 use super::declarations::Change;
 use super::messages::{self, malformed_response};
+use super::publishers::Naming;
 use super::{catalog, rules, settings};
 use crate::admin::access::blocking;
 use crate::admin::local_node::LocalNode;
+use crate::admin::scope::Scope;
 
 const PREVIEWED_MESSAGES: u32 = 10;
 
@@ -94,7 +97,7 @@ pub(super) fn edition_infos(node: &LocalNode, spec: &ObjectSpec) -> Vec<EditionI
         let options = edition.options.iter();
         infos.push(EditionInfo {
             replaced: node.cluster.clock_offset().format(edition.replaced),
-            topics: edition.topics.iter().map(ToString::to_string).collect(),
+            topics: edition.plain_topics(),
             sql: edition.sql.clone(),
             path: edition.path.clone(),
             options: options
@@ -107,13 +110,14 @@ pub(super) fn edition_infos(node: &LocalNode, spec: &ObjectSpec) -> Vec<EditionI
 
 pub(super) async fn preview(
     node: &LocalNode,
+    scope: Scope,
     name: &str,
     given: &ObjectSettings,
 ) -> Result<EditPreview, Problem> {
     let version = catalog::cluster_version(node).await?;
     let (objects, stored) = catalog::current_with_secrets(node).await?;
-    let sink = catalog::find(&objects, ObjectKind::Sink, name)?;
-    let draft = settings::merge(sink.spec.clone(), given)?;
+    let sink = catalog::find(&objects, scope, ObjectKind::Sink, name)?;
+    let draft = settings::merge(sink.spec.clone(), scope, given)?;
     let mut change = Change::update(&sink, draft, &stored, objects.schemas(), version)?;
     plan(&mut change, false, version)?;
     let CatalogCommand::Update { mut spec, .. } = change.command else {
@@ -140,25 +144,34 @@ pub(super) async fn preview(
     let node_name = node.config.node.name.as_str().to_owned();
     let clock = node.cluster.clock_offset();
     let now = node.cluster.clock().now();
+    let tenants = local_tenants(node)?;
     let messages = blocking(move || {
         let number = partition.partition_number();
-        let old = Preview::new(
-            &sink.spec,
-            objects.schemas(),
-            number,
-            &node_name,
-            clock,
-            now,
-        )
-        .map_err(Problem::usage)?;
-        let new = Preview::new(&spec, objects.schemas(), number, &node_name, clock, now)
-            .map_err(Problem::usage)?;
+        let preview_of = |spec: &ObjectSpec| {
+            let schemas = objects.schemas();
+            let preview = Preview::new(
+                spec,
+                schemas,
+                tenants.clone(),
+                number,
+                &node_name,
+                clock,
+                now,
+            );
+            preview.map_err(Problem::usage)
+        };
+        let old = preview_of(&sink.spec)?;
+        let new = preview_of(&spec)?;
+        let naming = Naming {
+            tenants: &tenants,
+            viewer: scope.tenant,
+        };
         let mut messages = Vec::new();
         for (message, row) in listing.batch.messages().zip(&listing.pending) {
             let is_retry = row.is_some();
             messages.push(MessagePreview {
                 id: PartitionOffset::new(partition, message.offset).to_string(),
-                topic: message.topic.to_owned(),
+                topic: naming.show(message.topic),
                 old: rules::result_info(old.outcome(&message, is_retry)),
                 new: rules::result_info(new.outcome(&message, is_retry)),
             });

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_admin::PageRequest;
 use quorate_admin::api::{DelayedCount, Problem};
 use quorate_model::access::{Policy, UserName};
-use quorate_model::ids::{ObjectId, Offset};
+use quorate_model::ids::{ObjectId, Offset, TenantId};
 use quorate_model::message_log::Record;
 use quorate_model::message_log::objects::{
     ListRequest, MessageFilter, ObjectRequest, ObjectResponse, Search, Selection,
@@ -21,13 +21,20 @@ use crate::admin::local_node::LocalNode;
 /// The change is in force by then, and its response must not wait long for the message log.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The messages that are held back now, but not by `before`. `user` narrows the search.
+/// Whose messages are counted.
+#[derive(Clone, Copy)]
+pub(in crate::admin) enum Authors<'a> {
+    All(TenantId),
+    User(&'a UserName),
+}
+
+/// The messages that are held back now, but not by `before`.
 pub(in crate::admin) async fn since(
     node: &LocalNode,
     before: &Policy,
-    user: Option<&UserName>,
+    authors: Authors<'_>,
 ) -> Result<Option<DelayedCount>, Problem> {
-    Ok(count(node, &local_policy(node)?, Some(before), user).await)
+    Ok(count(node, &local_policy(node)?, Some(before), authors).await)
 }
 
 /// The messages that `holding` holds back, and `other` does not. `None` if there are none.
@@ -35,8 +42,12 @@ pub(in crate::admin) async fn count(
     node: &LocalNode,
     holding: &Policy,
     other: Option<&Policy>,
-    user: Option<&UserName>,
+    authors: Authors<'_>,
 ) -> Option<DelayedCount> {
+    let (tenant, user) = match authors {
+        Authors::All(tenant) => (tenant, None),
+        Authors::User(user) => (user.tenant(), Some(user)),
+    };
     let mut messages = 0;
     let search = async {
         let mut next = Some(Offset::default());
@@ -46,6 +57,9 @@ pub(in crate::admin) async fn count(
                 return Err(malformed_response());
             };
             for message in page.batch.messages() {
+                if !tenant.owns(message.topic) {
+                    continue;
+                }
                 let record = Record::decode(message.body).ok_or_else(malformed_response)?;
                 let holds = |policy: &Policy| record.hold_reason(message.topic, policy).is_some();
                 messages += u64::from(holds(holding) && !other.is_some_and(holds));

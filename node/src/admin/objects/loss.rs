@@ -3,7 +3,7 @@
 use futures::FutureExt;
 use quorate_admin::PageRequest;
 use quorate_admin::api::{Problem, SubscriberQuery};
-use quorate_model::ids::{ObjectId, Offset, Timestamp};
+use quorate_model::ids::{ObjectId, Offset, TenantId, Timestamp};
 use quorate_model::message_log::objects::{
     Amount, ListRequest, ObjectRequest, ObjectResponse, ObjectStats, PendingAction, Selection,
 };
@@ -152,16 +152,17 @@ fn beyond(held: Amount, max_bytes: u64) -> u64 {
 
 /// Finds a consumer whose filter would no longer cover the queue's topics.
 async fn of_consumers(node: &LocalNode, queue: &Object, new: &ObjectSpec) -> Result<Loss, Problem> {
-    let topic = format!("{QUEUE_PREFIX}{}", queue.name);
+    let topic = format!("{QUEUE_PREFIX}{}", queue.name.plain());
+    let tenant = queue.name.tenant();
     let query = SubscriberQuery {
         topic: None,
         filter: Some(topic.clone()),
         limit: Some(PageRequest::MAX_LIMIT),
     };
-    let list = all_subscribers(node, query).boxed().await?;
+    let list = all_subscribers(node, tenant, query).boxed().await?;
     for consumer in list.subscribers {
         let filter = consumer.subscription.filter;
-        if is_too_narrow(&filter, new) && !is_too_narrow(&filter, &queue.spec) {
+        if is_too_narrow(tenant, &filter, new) && !is_too_narrow(tenant, &filter, &queue.spec) {
             return Ok(Loss::of_service(format!(
                 "{filter:?} does not cover the new topics, so consumers such as {:?} are \
                  disconnected and refused until they subscribe to `{topic}/#`",
@@ -172,7 +173,7 @@ async fn of_consumers(node: &LocalNode, queue: &Object, new: &ObjectSpec) -> Res
     Ok(Loss::default())
 }
 
-fn is_too_narrow(subscribed: &str, queue: &ObjectSpec) -> bool {
+fn is_too_narrow(tenant: TenantId, subscribed: &str, queue: &ObjectSpec) -> bool {
     let Ok(stored) = TopicFilter::new(subscribed).map(stored_filter) else {
         return false;
     };
@@ -180,12 +181,12 @@ fn is_too_narrow(subscribed: &str, queue: &ObjectSpec) -> bool {
         topics: Some(topics),
         delivery_topic,
         ..
-    }) = ObjectFilter::parse(stored.as_str())
+    }) = ObjectFilter::parse(tenant, stored.as_str())
     else {
         return false;
     };
     // Behind a prefix, `#` matches the topics that start with `$` too.
-    let selects_all = delivery_topic == DeliveryTopic::Subscribed && topics.as_str() == "#";
+    let selects_all = delivery_topic == DeliveryTopic::Subscribed && topics.plain() == "#";
     !selects_all && !queue.topics.iter().all(|captured| topics.covers(captured))
 }
 
@@ -293,7 +294,7 @@ async fn read(node: &LocalNode, request: ObjectRequest) -> Result<ObjectResponse
 }
 
 fn label(object: &Object) -> String {
-    format!("{} `{}`", object.spec.kind(), object.name)
+    format!("{} `{}`", object.spec.kind(), object.name.plain())
 }
 
 #[cfg(test)]

@@ -14,13 +14,15 @@ use quorate_connectors::schemas::PayloadDecoder;
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{ObjectId, Offset};
 use quorate_model::message_log::objects::{
-    BulkAction, ListRequest, Listing, MessageFilter, ObjectRequest, ObjectResponse, ObjectStats,
-    ObjectTables, Pending, PendingAction, Search, Selection,
+    Amount, BulkAction, ListRequest, Listing, MessageFilter, ObjectRequest, ObjectResponse,
+    ObjectStats, ObjectTables, Pending, PendingAction, Search, Selection,
 };
 use quorate_model::message_log::{FetchedMessage, Record};
-use quorate_model::object::{ObjectKind, Partition, PartitionOffset, StreamStart};
+use quorate_model::object::{Object, ObjectKind, Partition, PartitionOffset, StreamStart};
+use quorate_model::tenant;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::audience::Audience;
 use crate::admin::access::try_again;
 use crate::admin::caller::Caller;
 use crate::admin::local_node::LocalNode;
@@ -145,16 +147,53 @@ pub(super) fn total(partitions: impl IntoIterator<Item = ObjectStats>) -> Object
     total.unwrap_or_default()
 }
 
-/// Repeats the core's bounded searches, because `selector` may match few of the messages.
 pub(super) async fn find(
     node: &LocalNode,
-    object: ObjectId,
+    object: &Object,
     selection: Selection,
     selector: MessageSelector,
     page: &PageRequest,
 ) -> Result<StoredMessagePage, Problem> {
+    let audience = Audience::of(node, object)?;
+    let filter = audience.filter(selector)?;
+    let found = search(node, object.id, selection, &filter, &audience, page).await?;
+    let stats = stats(node, object.id).await?;
+    Ok(found.into_page(Amount {
+        messages: match selection {
+            Selection::Waiting | Selection::Retries => stats.held.messages - stats.dead_letters,
+            Selection::DeadLetters => stats.dead_letters,
+        },
+        bytes: stats.held.bytes,
+    }))
+}
+
+/// A page without its totals.
+pub(super) struct Found {
+    messages: Vec<StoredMessageInfo>,
+    next: Option<String>,
+}
+
+impl Found {
+    pub(super) fn into_page(self, total: Amount) -> StoredMessagePage {
+        StoredMessagePage {
+            messages: self.messages,
+            total: total.messages,
+            bytes: total.bytes,
+            next: self.next,
+        }
+    }
+}
+
+/// Repeats the core's bounded searches, because `filter` may match few of the messages.
+pub(super) async fn search(
+    node: &LocalNode,
+    object: ObjectId,
+    selection: Selection,
+    filter: &MessageFilter,
+    audience: &Audience,
+    page: &PageRequest,
+) -> Result<Found, Problem> {
     let from = page.from.as_deref().map(parse_id).transpose()?;
-    let filter = filter_of(selector);
     let deadline = Instant::now() + SEARCH_TIME_LIMIT;
     let clock = node.cluster.clock_offset();
     let mut messages = Vec::new();
@@ -172,7 +211,7 @@ pub(super) async fn find(
             from,
             limit: page.limit - messages.len() as u32,
         };
-        let listing = read_listing(node, request, &filter).await?;
+        let listing = read_listing(node, request, filter).await?;
         next = continuation(partition, listing.next);
         let is_full = |count: usize, bytes: usize| {
             count >= page.limit as usize || bytes >= PAGE_BYTES as usize
@@ -183,11 +222,16 @@ pub(super) async fn find(
                 next = id;
                 break;
             }
+            // This node may not yet know of a tenant that has delayed a message.
+            if object == ObjectId::DELAYED && !audience.includes(message.topic) {
+                continue;
+            }
             bytes += message.topic.len() + message.body.len();
             let mut info = pending_info(id, &message, pending.as_ref(), clock)?;
+            info.tenant = audience.tenant_name(message.topic);
             add_hold_reason(node, &message, &mut info)?;
             if let Some((decoder, record)) = decoder.as_ref().zip(Record::decode(message.body)) {
-                info.decoded = decoder.decode(message.topic, record.payload);
+                info.decoded = decoder.decode(&info.topic, record.payload);
                 bytes += info.decoded.as_ref().map_or(0, String::len);
             }
             messages.push(info);
@@ -196,14 +240,8 @@ pub(super) async fn find(
             break;
         }
     }
-    let stats = stats(node, object).await?;
-    Ok(StoredMessagePage {
+    Ok(Found {
         messages,
-        total: match selection {
-            Selection::Waiting | Selection::Retries => stats.held.messages - stats.dead_letters,
-            Selection::DeadLetters => stats.dead_letters,
-        },
-        bytes: stats.held.bytes,
         next: locate(&partitions, next).map(|_| next.to_string()),
     })
 }
@@ -226,15 +264,6 @@ async fn read_listing(
     match read(node, request).await? {
         ObjectResponse::List(listing) | ObjectResponse::Find(listing) => Ok(listing),
         _ => Err(malformed_response()),
-    }
-}
-
-pub(super) fn filter_of(selector: MessageSelector) -> MessageFilter {
-    MessageFilter {
-        principal: selector.user,
-        client_id: selector.client,
-        reason: selector.reason,
-        omits_events: false,
     }
 }
 
@@ -275,6 +304,8 @@ pub(super) struct Scan {
     pub(super) remaining: Range<PartitionOffset>,
     /// The messages that have matched so far.
     pub(super) count: u64,
+    /// Their size.
+    pub(super) bytes: u64,
 }
 
 impl Scan {
@@ -293,6 +324,7 @@ impl Scan {
             filter,
             remaining: PartitionOffset::default()..PartitionOffset::default(),
             count: 0,
+            bytes: 0,
         };
         match range {
             Some(range) if !range.is_empty() => scan.remaining = range,
@@ -356,6 +388,7 @@ impl Scan {
             return Err(malformed_response());
         };
         self.count += resolution.count;
+        self.bytes += resolution.bytes;
         match resolution.next.filter(|next| *next < end.offset) {
             Some(next) if next <= start.offset => return Err(malformed_response()),
             Some(next) => self.remaining.start.offset = next,
@@ -373,7 +406,7 @@ pub(super) async fn end_offset(node: &LocalNode, partition: ObjectId) -> Result<
     }
 }
 
-/// Applies `action` to the message `id`, or else to all, and audits that under the object's `name`.
+/// Applies `action` to the message `id`, or else to all, and audits that under the stored `name`.
 pub(super) async fn resolve(
     node: &LocalNode,
     caller: &Caller,
@@ -458,7 +491,8 @@ fn pending_info(
     info.id = Some(id.to_string());
     info.attempts = Some(pending.map_or(0, |pending| pending.failed_attempts));
     if let Some(pending) = pending {
-        info.reason = pending.last_failure.as_ref().map(ToString::to_string);
+        let reason = pending.last_failure.as_ref().map(ToString::to_string);
+        info.reason = reason.map(|text| tenant::without_prefixes(&text).into_owned());
         if pending.last_failure.is_some() && !pending.is_dead_letter() {
             info.due = Some(clock.format(pending.due));
         }
@@ -471,15 +505,17 @@ pub(super) fn message_info(
     clock: ClockOffset,
 ) -> Result<StoredMessageInfo, Problem> {
     let record = Record::decode(message.body).ok_or_else(malformed_response)?;
+    let plain = |stored: &str| tenant::plain(stored).to_owned();
     Ok(StoredMessageInfo {
         offset: None,
         id: None,
         time: clock.format(message.time),
-        topic: message.topic.to_owned(),
+        tenant: None,
+        topic: plain(message.topic),
         qos: record.qos as u8,
         retain: record.retain,
-        client: record.author.client_id.map(str::to_owned),
-        user: record.author.principal.map(str::to_owned),
+        client: record.author.client_id.map(plain),
+        user: record.author.principal.map(plain),
         expires: record.expires.map(|time| clock.format(time)),
         properties: properties(record.properties),
         payload: Payload::new(record.payload, record.payload.len()),

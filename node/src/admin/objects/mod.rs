@@ -13,15 +13,17 @@
 //! - `edits`: lets a sink's waiting messages keep their rule, and previews an edit on them.
 //! - `loss`: counts the messages that a change would discard.
 //! - `messages`: reads and changes the object shards.
+//! - `audience`: which objects a caller sees, and how it names their publishers.
 //! - `publishers`: describes an object's largest publishers, and the commands that stop them.
 //! - `declarations`, `settings`: convert what operators write, without I/O.
 
 pub(super) mod apply;
+mod audience;
 pub(super) mod births;
 mod bulk;
 mod catalog;
 pub(super) mod declarations;
-mod delayed;
+pub(super) mod delayed;
 mod edits;
 pub(super) mod held_back;
 mod loss;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_admin::api::{Code, Problem, WorkerInfo, WorkerState};
-use quorate_model::ids::{NodeId, ObjectId, Timestamp};
+use quorate_model::ids::{NodeId, ObjectId, TenantId, Timestamp};
 use quorate_model::object::{CatalogCommand, Object, ObjectKind, ObjectName, ObjectSpec, Options};
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
@@ -18,6 +18,7 @@ use quorate_transport::sleep_aligned;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::audience::local_tenants;
 use super::{settings, workers};
 use crate::admin::access::confirm;
 use crate::admin::local_node::LocalNode;
@@ -150,7 +151,7 @@ async fn find_move(node: &LocalNode, id: ObjectId, round: u32) -> Option<(Object
     });
     let (placement, secrets) = read.await.ok()??;
     let object = &placement.catalog().partition(id)?.object;
-    let test = test_query(&object.spec, &secrets)?;
+    let test = test_query(object.name.tenant(), &object.spec, &secrets)?;
     let candidates = placement.candidates(object);
     let (&from, others) = candidates.split_first()?;
     let others = others.chunks(ALTERNATIVES).cycle().nth(round as usize)?;
@@ -169,12 +170,10 @@ async fn find_move(node: &LocalNode, id: ObjectId, round: u32) -> Option<(Object
 }
 
 /// `None` unless `spec` is that of a connector.
-fn test_query(spec: &ObjectSpec, secrets: &Options) -> Option<Query> {
+fn test_query(tenant: TenantId, spec: &ObjectSpec, secrets: &Options) -> Option<Query> {
     let settings = Box::new(settings::connection_settings(spec, secrets)?);
-    Some(Query::TestConnection(
-        settings::kind_info(spec.kind()),
-        settings,
-    ))
+    let query = Query::TestConnection(settings::kind_info(spec.kind()), settings);
+    Some(query.in_tenant(tenant))
 }
 
 async fn connects(node: &LocalNode, tester: NodeId, test: &Query) -> bool {
@@ -204,7 +203,8 @@ pub(super) async fn relocate(node: &LocalNode, object: &Object, Move { from, to 
     };
     let [from, to] = [from, to].map(node.node_names());
     let kind = object.spec.kind();
-    let name = &object.name;
+    let tenants = local_tenants(node).unwrap_or_default();
+    let name = tenants.full_name(object.name.as_str());
     tracing::warn!(%name, from, to, "{kind} has moved, because its node cannot reach the server");
     let _ = confirm(node, committed.revision).await;
 }
@@ -217,7 +217,7 @@ pub(super) async fn test_connection(
     spec: &ObjectSpec,
     secrets: &Options,
 ) -> Result<Option<Move>, Problem> {
-    let Some(test) = test_query(spec, secrets) else {
+    let Some(test) = test_query(name.tenant(), spec, secrets) else {
         return Ok(None);
     };
     let placement = node.view(ClusterView::connector_placement)?;

@@ -4,7 +4,10 @@
 //! in backquotes, or become a further word or option of a command.
 
 use quorate_admin::api::PublisherShare;
+use quorate_model::access::Tenants;
+use quorate_model::ids::TenantId;
 use quorate_model::object::{Holding, Object, ObjectName, ObjectStatus, ObjectUsage, Publisher};
+use quorate_model::tenant;
 
 use crate::terminal::shell_word;
 
@@ -16,93 +19,147 @@ pub(in crate::admin) fn full_in_secs(status: &ObjectStatus, usage: &ObjectUsage)
     usage.full_in_secs.filter(|_| !status.is_refusing())
 }
 
+/// How a response names publishers. They are stored qualified.
+#[derive(Clone, Copy)]
+pub(in crate::admin) struct Naming<'a> {
+    pub(in crate::admin) tenants: &'a Tenants,
+    /// The names of any other tenant are shown as `TENANT:NAME`.
+    pub(in crate::admin) viewer: TenantId,
+}
+
+impl Naming<'_> {
+    pub(super) fn show(self, stored: &str) -> String {
+        if self.viewer.owns(stored) {
+            return tenant::plain(stored).to_owned();
+        }
+        self.tenants.full_name(stored)
+    }
+
+    /// Without `--tenant`, a command would act on the default tenant's publisher of the same name.
+    /// `None` if the tenant has been deleted.
+    fn command(self, tenant: TenantId, words: &str) -> Option<String> {
+        if tenant.is_default() {
+            return Some(format!("quorate {words}"));
+        }
+        let name = self.tenants.name_of(tenant)?;
+        Some(format!("quorate --tenant {name} {words}"))
+    }
+
+    /// A command that selects the publisher's messages in `object`.
+    fn object_command(self, object: &Object, verb: &str, publisher: &Publisher) -> Option<String> {
+        let viewer = object.name.tenant();
+        let options = selecting_options(publisher, Self { viewer, ..self })?;
+        let command = self.command(viewer, &format!("{} {verb}", object.spec.kind()))?;
+        Some(with_name(&command, object.name.plain(), &options))
+    }
+}
+
 /// A share of the object's messages.
-pub(in crate::admin) fn message_share(object: &Object, holding: &Holding) -> PublisherShare {
-    let remedy = selecting_options(&holding.publisher).map(|options| {
-        let purge = object_command(object, "purge", &options);
-        stop_remedy(&holding.publisher, &purge)
-    });
-    share(holding, remedy)
+pub(in crate::admin) fn message_share(
+    object: &Object,
+    holding: &Holding,
+    naming: Naming<'_>,
+) -> PublisherShare {
+    let purge = naming.object_command(object, "purge", &holding.publisher);
+    let remedy = purge.and_then(|purge| stop_remedy(&holding.publisher, &purge, naming));
+    share(holding, remedy, naming)
 }
 
 /// A share of the delayed messages.
-pub(in crate::admin) fn delayed_share(holding: &Holding) -> PublisherShare {
-    let remedy = selecting_options(&holding.publisher).map(|options| {
-        let cancel = format!("quorate delayed cancel {options}");
-        stop_remedy(&holding.publisher, &cancel)
-    });
-    share(holding, remedy)
+pub(in crate::admin) fn delayed_share(holding: &Holding, naming: Naming<'_>) -> PublisherShare {
+    share(holding, delayed_remedy(&holding.publisher, naming), naming)
+}
+
+fn delayed_remedy(publisher: &Publisher, naming: Naming<'_>) -> Option<String> {
+    let viewer = tenant_of(publisher);
+    let options = selecting_options(publisher, Naming { viewer, ..naming })?;
+    let cancel = naming.command(viewer, &format!("delayed cancel {options}"))?;
+    stop_remedy(publisher, &cancel, naming)
 }
 
 /// A share of the object's dead letters.
-pub(in crate::admin) fn dead_letter_share(object: &Object, holding: &Holding) -> PublisherShare {
-    let remedy = selecting_options(&holding.publisher).map(|options| {
-        let command = object_command(object, "dead-letters", &options);
-        format!("`{command}` selects only this publisher's dead letters.")
-    });
-    share(holding, remedy)
+pub(in crate::admin) fn dead_letter_share(
+    object: &Object,
+    holding: &Holding,
+    naming: Naming<'_>,
+) -> PublisherShare {
+    let command = naming.object_command(object, "dead-letters", &holding.publisher);
+    let remedy =
+        command.map(|command| format!("`{command}` selects only this publisher's dead letters."));
+    share(holding, remedy, naming)
 }
 
-fn share(holding: &Holding, remedy: Option<String>) -> PublisherShare {
-    let publisher = &holding.publisher;
+fn share(holding: &Holding, remedy: Option<String>, naming: Naming<'_>) -> PublisherShare {
+    let show = |stored: &String| naming.show(stored);
+    let shown = Publisher {
+        principal: holding.publisher.principal.as_ref().map(show),
+        client_id: holding.publisher.client_id.as_ref().map(show),
+    };
     PublisherShare {
-        user: publisher.principal.clone(),
-        client: publisher.client_id.clone(),
+        description: shown.to_string().replace('`', "\\u{60}"),
+        user: shown.principal,
+        client: shown.client_id,
         percent: holding.percent,
-        description: publisher.to_string().replace('`', "\\u{60}"),
         remedy,
     }
 }
 
+fn tenant_of(publisher: &Publisher) -> TenantId {
+    let name = publisher
+        .principal
+        .as_ref()
+        .or(publisher.client_id.as_ref());
+    name.map_or(TenantId::DEFAULT, TenantId::of)
+}
+
 /// The usage does not tell whether other clients share a client's login, so both cases are covered.
-/// `purge` is the command that removes its messages. Empty if no command can name the publisher.
-fn stop_remedy(publisher: &Publisher, purge: &str) -> String {
-    let user = whole_name(publisher.principal.as_deref());
-    let client = whole_name(publisher.client_id.as_deref());
+/// `purge` is the command that removes its messages.
+fn stop_remedy(publisher: &Publisher, purge: &str, naming: Naming<'_>) -> Option<String> {
+    let command = |words: &str| naming.command(tenant_of(publisher), words);
+    let user = whole_name(publisher.principal.as_deref()).map(tenant::plain);
+    let client = whole_name(publisher.client_id.as_deref()).map(tenant::plain);
     if let Some((kind @ ("source" | "sink"), name)) = user.and_then(|user| user.split_once(':'))
         && ObjectName::new(name).is_ok()
     {
-        let pause = with_name(&format!("quorate {kind} pause"), name, "");
-        return format!("If that {kind} misbehaves, run `{pause}` and `{purge}`.");
+        let pause = with_name(&command(&format!("{kind} pause"))?, name, "");
+        return Some(format!(
+            "If that {kind} misbehaves, run `{pause}` and `{purge}`."
+        ));
     }
 
     let mut sentences = Vec::new();
     if let Some(client) = client {
         let subject = shell_word(&format!("client:{client}"));
+        let ban = command(&format!("ban add {subject}"))?;
         sentences.push(format!(
-            "If that client misbehaves, run `quorate ban add {subject}` and `{purge}`."
+            "If that client misbehaves, run `{ban}` and `{purge}`."
         ));
     }
     if let Some(user) = user {
-        let revoke = with_name("quorate user revoke", user, "--purge");
+        let revoke = with_name(&command("user revoke")?, user, "--purge");
         sentences.push(if client.is_some() {
             format!("To end its login for all clients, run `{revoke}`.")
         } else {
             format!("If that user misbehaves, run `{revoke}`.")
         });
     }
-    sentences.join(" ")
+    Some(sentences.join(" "))
 }
 
 /// `None` if no options select the publisher's messages.
-fn selecting_options(publisher: &Publisher) -> Option<String> {
+fn selecting_options(publisher: &Publisher, naming: Naming<'_>) -> Option<String> {
     let mut options = Vec::new();
     if let Some(user) = whole_name(publisher.principal.as_deref()) {
-        options.push(format!("--user {}", shell_word(user)));
+        options.push(format!("--user {}", shell_word(&naming.show(user))));
     }
     if let Some(client) = whole_name(publisher.client_id.as_deref()) {
-        options.push(format!("--client {}", shell_word(client)));
+        options.push(format!("--client {}", shell_word(&naming.show(client))));
     }
     (!options.is_empty()).then(|| options.join(" "))
 }
 
 fn whole_name(name: Option<&str>) -> Option<&str> {
     name.filter(|name| name.len() <= MAX_COMMAND_NAME_BYTES)
-}
-
-fn object_command(object: &Object, verb: &str, options: &str) -> String {
-    let command = format!("quorate {} {verb}", object.spec.kind());
-    with_name(&command, object.name.as_str(), options)
 }
 
 /// A name that starts with `-` must follow `--`, or it would be taken for an option.
@@ -138,7 +195,11 @@ mod tests {
             },
             percent: 90,
         };
-        message_share(&sink, &holding)
+        let naming = Naming {
+            tenants: &Tenants::default(),
+            viewer: TenantId::DEFAULT,
+        };
+        message_share(&sink, &holding, naming)
     }
 
     fn commands(user: Option<&str>, client: Option<&str>) -> Vec<String> {
@@ -171,6 +232,13 @@ mod tests {
             "quorate source pause up"
         );
         assert!(commands(None, None).is_empty());
+    }
+
+    #[test]
+    fn publisher_of_a_deleted_tenant_is_not_mistaken_for_one_of_the_default_tenant() {
+        let share = share_of(Some(&TenantId::new(1).qualify("fleet")), None);
+        assert_eq!(share.user.as_deref(), Some("(deleted):fleet"));
+        assert_eq!(share.remedy, None);
     }
 
     #[test]

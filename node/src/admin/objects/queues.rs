@@ -5,7 +5,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
     BulkQuery, BulkResult, DiscardOptions, MessageCount, MessageSelector, ObjectInfo, ObjectPage,
-    ObjectSettings, Problem, StoredMessagePage, TestOptions,
+    ObjectSettings, Problem, StoredMessagePage, TenantParam, TestOptions,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_model::message_log::objects::PendingAction::{PurgeDeadLetters, RetryDeadLetters};
@@ -18,6 +18,7 @@ use super::catalog;
 use super::messages;
 use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, Router};
+use crate::admin::scope::Scope;
 use crate::admin::search::Search;
 
 pub(super) fn router() -> Router {
@@ -36,29 +37,42 @@ pub(super) fn router() -> Router {
 /// List queues, sorted by name.
 #[utoipa::path(
     get, path = "/api/v1/queues", tag = "streams and queues",
-    params(Search, PageRequest),
+    params(Search, PageRequest, TenantParam),
     responses((status = OK, body = ObjectPage), Problem)
 )]
 async fn list_queues(
     State(node): HandlerState,
+    scope: Scope,
     Search { search }: Search,
     page: PageRequest,
 ) -> Result<Json<ObjectPage>, Problem> {
-    catalog::list(&node, Queue, &search, &page).await.map(Json)
+    catalog::list(&node, scope, Queue, &search, &page)
+        .await
+        .map(Json)
 }
 
 /// Create a queue. It captures every matching message that is published after the response.
 #[utoipa::path(
     post, path = "/api/v1/queues", tag = "streams and queues",
+    params(TenantParam),
     request_body = ObjectSettings,
     responses((status = CREATED, body = ObjectInfo), Problem)
 )]
 async fn create_queue(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     JsonBody(settings): JsonBody<ObjectSettings>,
 ) -> Result<(StatusCode, Json<ObjectInfo>), Problem> {
-    let info = catalog::create(&node, &caller, Queue, &settings, TestOptions::default()).await?;
+    let info = catalog::create(
+        &node,
+        &caller,
+        scope,
+        Queue,
+        &settings,
+        TestOptions::default(),
+    )
+    .await?;
     Ok((StatusCode::CREATED, Json(info)))
 }
 
@@ -67,32 +81,35 @@ async fn create_queue(
 /// Its consumers are listed by `/api/v1/subscribers?filter=$queue/NAME`.
 #[utoipa::path(
     get, path = "/api/v1/queues/{name}", tag = "streams and queues",
-    params(("name" = String, Path, description = "Queue name")),
+    params(("name" = String, Path, description = "Queue name"), TenantParam),
     responses((status = OK, body = ObjectInfo), Problem)
 )]
 async fn show_queue(
     State(node): HandlerState,
+    scope: Scope,
     PathParam(name): PathParam<String>,
 ) -> Result<Json<ObjectInfo>, Problem> {
-    catalog::show(&node, Queue, &name).await.map(Json)
+    catalog::show(&node, scope, Queue, &name).await.map(Json)
 }
 
 /// Change some of a queue's settings. Lower limits also apply to the messages that it holds.
 #[utoipa::path(
     patch, path = "/api/v1/queues/{name}", tag = "streams and queues",
-    params(("name" = String, Path, description = "Queue name"), DiscardOptions),
+    params(("name" = String, Path, description = "Queue name"), DiscardOptions, TenantParam),
     request_body = ObjectSettings,
     responses((status = OK, body = ObjectInfo), Problem)
 )]
 async fn update_queue(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     PathParam(name): PathParam<String>,
     JsonBody(settings): JsonBody<ObjectSettings>,
 ) -> Result<Json<ObjectInfo>, Problem> {
     let info = catalog::update(
         &node,
         &caller,
+        scope,
         Queue,
         &name,
         &settings,
@@ -105,66 +122,81 @@ async fn update_queue(
 /// Delete a queue, and disconnect its subscribers. One that holds messages needs `force`.
 #[utoipa::path(
     delete, path = "/api/v1/queues/{name}", tag = "streams and queues",
-    params(("name" = String, Path, description = "Queue name"), DiscardOptions),
+    params(("name" = String, Path, description = "Queue name"), DiscardOptions, TenantParam),
     responses((status = NO_CONTENT, description = "Queue deleted"), Problem)
 )]
 async fn delete_queue(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     PathParam(name): PathParam<String>,
 ) -> Result<StatusCode, Problem> {
-    catalog::delete(&node, &caller, Queue, &name).await?;
+    catalog::delete(&node, &caller, scope, Queue, &name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// List a queue's unacknowledged messages, without consuming them.
 #[utoipa::path(
     get, path = "/api/v1/queues/{name}/messages", tag = "streams and queues",
-    params(("name" = String, Path, description = "Queue name"), MessageSelector, PageRequest),
+    params(
+        ("name" = String, Path, description = "Queue name"),
+        MessageSelector,
+        PageRequest,
+        TenantParam,
+    ),
     responses((status = OK, body = StoredMessagePage), Problem)
 )]
 async fn list_queue_messages(
     State(node): HandlerState,
+    scope: Scope,
     PathParam(name): PathParam<String>,
     QueryParams(selector): QueryParams<MessageSelector>,
     page: PageRequest,
 ) -> Result<Json<StoredMessagePage>, Problem> {
-    let queue = catalog::find(&catalog::local(&node)?, Queue, &name)?;
-    let page = messages::find(&node, queue.id, Selection::Waiting, selector, &page).await?;
+    let queue = catalog::find(&catalog::local(&node)?, scope, Queue, &name)?;
+    let page = messages::find(&node, &queue, Selection::Waiting, selector, &page).await?;
     Ok(Json(page))
 }
 
 /// List the messages that have used up a queue's attempts.
 #[utoipa::path(
     get, path = "/api/v1/queues/{name}/dead-letters", tag = "streams and queues",
-    params(("name" = String, Path, description = "Queue name"), MessageSelector, PageRequest),
+    params(
+        ("name" = String, Path, description = "Queue name"),
+        MessageSelector,
+        PageRequest,
+        TenantParam,
+    ),
     responses((status = OK, body = StoredMessagePage), Problem)
 )]
 async fn list_dead_letters(
     State(node): HandlerState,
+    scope: Scope,
     PathParam(name): PathParam<String>,
     QueryParams(selector): QueryParams<MessageSelector>,
     page: PageRequest,
 ) -> Result<Json<StoredMessagePage>, Problem> {
-    let queue = catalog::find(&catalog::local(&node)?, Queue, &name)?;
-    let page = messages::find(&node, queue.id, Selection::DeadLetters, selector, &page).await?;
+    let queue = catalog::find(&catalog::local(&node)?, scope, Queue, &name)?;
+    let page = messages::find(&node, &queue, Selection::DeadLetters, selector, &page).await?;
     Ok(Json(page))
 }
 
 /// Deliver all of a queue's dead letters again, each with a new set of attempts.
 #[utoipa::path(
     post, path = "/api/v1/queues/{name}/dead-letters/retry", tag = "streams and queues",
-    params(("name" = String, Path, description = "Queue name")),
+    params(("name" = String, Path, description = "Queue name"), TenantParam),
     responses((status = OK, body = MessageCount), Problem)
 )]
 async fn retry_dead_letters(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     PathParam(name): PathParam<String>,
     QueryParams(selector): QueryParams<MessageSelector>,
 ) -> Result<Json<MessageCount>, Problem> {
     bulk::check_selects_all(&selector)?;
-    let count = catalog::resolve(&node, &caller, Queue, &name, RetryDeadLetters, None).await?;
+    let count =
+        catalog::resolve(&node, &caller, scope, Queue, &name, RetryDeadLetters, None).await?;
     Ok(Json(count))
 }
 
@@ -174,32 +206,45 @@ async fn retry_dead_letters(
     params(
         ("name" = String, Path, description = "Queue name"),
         ("id" = String, Path, description = "Message ID"),
+        TenantParam,
     ),
     responses((status = OK, body = MessageCount), Problem)
 )]
 async fn retry_dead_letter(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     PathParam((name, id)): PathParam<(String, String)>,
 ) -> Result<Json<MessageCount>, Problem> {
-    let count = catalog::resolve(&node, &caller, Queue, &name, RetryDeadLetters, Some(&id)).await?;
+    let count = catalog::resolve(
+        &node,
+        &caller,
+        scope,
+        Queue,
+        &name,
+        RetryDeadLetters,
+        Some(&id),
+    )
+    .await?;
     Ok(Json(count))
 }
 
 /// Delete all of a queue's dead letters.
 #[utoipa::path(
     delete, path = "/api/v1/queues/{name}/dead-letters", tag = "streams and queues",
-    params(("name" = String, Path, description = "Queue name"), DiscardOptions),
+    params(("name" = String, Path, description = "Queue name"), DiscardOptions, TenantParam),
     responses((status = OK, body = MessageCount), Problem)
 )]
 async fn purge_dead_letters(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     PathParam(name): PathParam<String>,
     QueryParams(selector): QueryParams<MessageSelector>,
 ) -> Result<Json<MessageCount>, Problem> {
     bulk::check_selects_all(&selector)?;
-    let count = catalog::resolve(&node, &caller, Queue, &name, PurgeDeadLetters, None).await?;
+    let count =
+        catalog::resolve(&node, &caller, scope, Queue, &name, PurgeDeadLetters, None).await?;
     Ok(Json(count))
 }
 
@@ -210,33 +255,46 @@ async fn purge_dead_letters(
         ("name" = String, Path, description = "Queue name"),
         ("id" = String, Path, description = "Message ID"),
         DiscardOptions,
+        TenantParam,
     ),
     responses((status = OK, body = MessageCount), Problem)
 )]
 async fn purge_dead_letter(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     PathParam((name, id)): PathParam<(String, String)>,
 ) -> Result<Json<MessageCount>, Problem> {
-    let count = catalog::resolve(&node, &caller, Queue, &name, PurgeDeadLetters, Some(&id)).await?;
+    let count = catalog::resolve(
+        &node,
+        &caller,
+        scope,
+        Queue,
+        &name,
+        PurgeDeadLetters,
+        Some(&id),
+    )
+    .await?;
     Ok(Json(count))
 }
 
 /// Deliver those of a queue's dead letters again that have a given publisher or reason.
 #[utoipa::path(
     post, path = "/api/v1/queues/{name}/dead-letters/matching/retry", tag = "streams and queues",
-    params(("name" = String, Path, description = "Queue name"), BulkQuery),
+    params(("name" = String, Path, description = "Queue name"), BulkQuery, TenantParam),
     responses((status = OK, body = BulkResult), Problem)
 )]
 async fn retry_matching_dead_letters(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     PathParam(name): PathParam<String>,
     QueryParams(query): QueryParams<BulkQuery>,
 ) -> Result<Json<BulkResult>, Problem> {
     let result = bulk::run(
         &node,
         &caller,
+        scope,
         Queue,
         &name,
         Operation::RetryDeadLetters,
@@ -249,18 +307,25 @@ async fn retry_matching_dead_letters(
 /// Delete those of a queue's dead letters that have a given publisher or reason.
 #[utoipa::path(
     delete, path = "/api/v1/queues/{name}/dead-letters/matching", tag = "streams and queues",
-    params(("name" = String, Path, description = "Queue name"), BulkQuery, DiscardOptions),
+    params(
+        ("name" = String, Path, description = "Queue name"),
+        BulkQuery,
+        DiscardOptions,
+        TenantParam,
+    ),
     responses((status = OK, body = BulkResult), Problem)
 )]
 async fn purge_matching_dead_letters(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     PathParam(name): PathParam<String>,
     QueryParams(query): QueryParams<BulkQuery>,
 ) -> Result<Json<BulkResult>, Problem> {
     let result = bulk::run(
         &node,
         &caller,
+        scope,
         Queue,
         &name,
         Operation::PurgeDeadLetters,
@@ -273,18 +338,25 @@ async fn purge_matching_dead_letters(
 /// Delete one publisher's unacknowledged messages from a queue, apart from dead letters.
 #[utoipa::path(
     delete, path = "/api/v1/queues/{name}/messages", tag = "streams and queues",
-    params(("name" = String, Path, description = "Queue name"), BulkQuery, DiscardOptions),
+    params(
+        ("name" = String, Path, description = "Queue name"),
+        BulkQuery,
+        DiscardOptions,
+        TenantParam,
+    ),
     responses((status = OK, body = BulkResult), Problem)
 )]
 async fn purge_queue_messages(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     PathParam(name): PathParam<String>,
     QueryParams(query): QueryParams<BulkQuery>,
 ) -> Result<Json<BulkResult>, Problem> {
     let result = bulk::run(
         &node,
         &caller,
+        scope,
         Queue,
         &name,
         Operation::PurgeMessages,

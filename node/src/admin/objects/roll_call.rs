@@ -75,7 +75,7 @@ pub(in crate::admin) async fn look_up(
     let copy = |state: &ClusterState| (state.revision(), state.owners_snapshot());
     let (revision, owners) = node.read(copy).await?;
     let epoch = |client: String| {
-        let owner = owners.connection(&ClientId::new(client).ok()?)?;
+        let owner = owners.connection(&ClientId::stored(client).ok()?)?;
         Some(owner.epoch.revision().get())
     };
     Ok(ClientEpochs {
@@ -91,7 +91,7 @@ pub(in crate::admin) async fn repeat_locally(
     clients: Vec<String>,
 ) -> Result<(), Problem> {
     check_count(&clients)?;
-    let clients = clients.into_iter().flat_map(ClientId::new).collect();
+    let clients = clients.into_iter().flat_map(ClientId::stored).collect();
     let result = node.broker()?.repeat_connected(sink, clients).await;
     result.map_err(|_| try_again("the clients' node is busy, or the sink is full"))
 }

@@ -3,19 +3,24 @@
 use axum::Json;
 use axum::extract::State;
 use quorate_admin::JsonBody;
-use quorate_admin::api::{ConnectorKind, OptionInfo, Problem, RuleTest, RuleTestResult};
+use quorate_admin::api::{
+    ConnectorKind, OptionInfo, Problem, RuleTest, RuleTestResult, TenantParam,
+};
 use quorate_connectors::{Input, KINDS, OptionSpec, RuleOutcome, Sample};
 use quorate_core::{SystemClock, TimeSource};
+use quorate_model::ids::TenantId;
 use quorate_model::message_log::Author;
 use quorate_model::object::SchemaRegistry;
 use quorate_model::retained::QoS;
 use quorate_model::topic::name::TopicName;
 use utoipa_axum::routes;
 
+use super::audience::local_tenants;
 use super::catalog;
 use super::settings::kind_info;
 use crate::admin::access::blocking;
 use crate::admin::local_node::{HandlerState, Router};
+use crate::admin::scope::Scope;
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -26,29 +31,45 @@ pub(super) fn router() -> Router {
 /// Evaluate a rule on a sample message. Nothing is stored or sent.
 #[utoipa::path(
     post, path = "/api/v1/rule-test", tag = "sinks and sources",
+    params(TenantParam),
     request_body = RuleTest,
     responses((status = OK, body = RuleTestResult), Problem)
 )]
 async fn test_rule(
     State(node): HandlerState,
+    scope: Scope,
     JsonBody(test): JsonBody<RuleTest>,
 ) -> Result<Json<RuleTestResult>, Problem> {
     let catalog = catalog::local(&node).unwrap_or_default();
-    let result =
-        blocking(move || evaluate(&test, node.config.node.name.as_str(), catalog.schemas()))
-            .await?;
+    let tenants = local_tenants(&node).unwrap_or_default();
+    let result = blocking(move || {
+        let tenant_name = tenants.name_of(scope.tenant).unwrap_or_default();
+        let node_name = node.config.node.name.as_str();
+        evaluate(
+            &test,
+            scope.tenant,
+            tenant_name,
+            node_name,
+            catalog.schemas(),
+        )
+    })
+    .await?;
     Ok(Json(result))
 }
 
 /// The command line calls this directly, unless the rule needs the schemas of a cluster.
 pub(crate) fn evaluate(
     test: &RuleTest,
+    tenant: TenantId,
+    tenant_name: &str,
     node: &str,
     schemas: &SchemaRegistry,
 ) -> Result<RuleTestResult, Problem> {
     let topic = TopicName::new(test.topic.as_str());
     let topic = topic.map_err(|error| Problem::usage(format!("invalid topic: {error}")))?;
     let sample = Sample {
+        tenant,
+        tenant_name,
         topic: topic.as_str(),
         payload: &test.payload_encoding.decode(&test.payload)?,
         qos: match test.qos {
@@ -99,6 +120,7 @@ pub(super) fn result_info(outcome: RuleOutcome) -> RuleTestResult {
 /// List the kinds of sink and source, with their options.
 #[utoipa::path(
     get, path = "/api/v1/connector-kinds", tag = "sinks and sources",
+    params(TenantParam),
     responses((status = OK, body = Vec<ConnectorKind>), Problem)
 )]
 async fn list_connector_kinds() -> Json<Vec<ConnectorKind>> {

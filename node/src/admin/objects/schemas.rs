@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use data_encoding::BASE64;
 use quorate_admin::api::{
     Code, DiscardOptions, NewSchema, ObjectSettings, PayloadEncoding, Problem, SchemaDetails,
-    SchemaInfo, SchemaUpdate, UpdateOptions,
+    SchemaInfo, SchemaUpdate, TenantParam, UpdateOptions,
 };
 use quorate_admin::{JsonBody, PathParam};
 use quorate_connectors::schemas::{check_replacement, message_types};
@@ -17,11 +17,13 @@ use quorate_model::object::{
 use quorate_model::state::command::Command;
 use utoipa_axum::routes;
 
+use super::audience::is_visible;
 use super::catalog;
 use super::settings::parse_name;
 use crate::admin::access::{blocking, confirm};
 use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
+use crate::admin::scope::Scope;
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -32,70 +34,74 @@ pub(super) fn router() -> Router {
 /// List schemas, sorted by name.
 #[utoipa::path(
     get, path = "/api/v1/schemas", tag = "sinks and sources",
+    params(TenantParam),
     responses((status = OK, body = Vec<SchemaInfo>), Problem)
 )]
-async fn list_schemas(State(node): HandlerState) -> Result<Json<Vec<SchemaInfo>>, Problem> {
+async fn list_schemas(
+    State(node): HandlerState,
+    scope: Scope,
+) -> Result<Json<Vec<SchemaInfo>>, Problem> {
     let catalog = catalog::local(&node)?;
     let registry = catalog.schemas();
     let latest = registry
-        .iter()
+        .of_tenant(scope.tenant)
         .filter(|schema| registry.is_latest(&schema.id));
     Ok(Json(
-        latest.map(|schema| info(&node, &catalog, schema)).collect(),
+        latest
+            .map(|schema| info(&node, &catalog, scope, schema))
+            .collect(),
     ))
 }
 
 /// Create a schema from a Protobuf descriptor set.
 #[utoipa::path(
     post, path = "/api/v1/schemas", tag = "sinks and sources",
+    params(TenantParam),
     request_body = NewSchema,
     responses((status = CREATED, body = SchemaDetails), Problem)
 )]
 async fn create_schema(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     JsonBody(request): JsonBody<NewSchema>,
 ) -> Result<(StatusCode, Json<SchemaDetails>), Problem> {
-    let name = parse_name(&request.name)?;
+    let name = parse_name(scope.tenant, &request.name)?;
     let descriptor_set = validate(&request.descriptor_set).await?;
-    if catalog::cluster_version(&node).await? < 4 {
-        let problem = Problem::new(Code::Conflict, "schemas need cluster version 4");
-        return Err(problem.with_hint("finalize the upgrade first"));
-    }
+    check_version(catalog::cluster_version(&node).await?)?;
     if catalog::current(&node)
         .await?
         .schemas()
         .latest(&name)
         .is_some()
     {
+        let name = name.plain();
         let error = format!("a schema named `{name}` exists already");
         let hint = format!("to change it, run `quorate schema update {name}`");
         return Err(Problem::new(Code::Conflict, error).with_hint(hint));
     }
+    let target = name.to_string();
     let id = SchemaId { name, version: 1 };
     let command = CatalogCommand::AddSchema { id, descriptor_set };
-    commit(
-        &node,
-        &caller,
-        "schema.create",
-        request.name.clone(),
-        command,
-    )
-    .await?;
-    Ok((StatusCode::CREATED, details(&node, &request.name).await?))
+    commit(&node, &caller, "schema.create", target, command).await?;
+    Ok((
+        StatusCode::CREATED,
+        details(&node, scope, &request.name).await?,
+    ))
 }
 
 /// Get a schema with its message types.
 #[utoipa::path(
     get, path = "/api/v1/schemas/{name}", tag = "sinks and sources",
-    params(("name" = String, Path, description = "Schema name")),
+    params(("name" = String, Path, description = "Schema name"), TenantParam),
     responses((status = OK, body = SchemaDetails), Problem)
 )]
 async fn show_schema(
     State(node): HandlerState,
+    scope: Scope,
     PathParam(name): PathParam<String>,
 ) -> Result<Json<SchemaDetails>, Problem> {
-    details(&node, &name).await
+    details(&node, scope, &name).await
 }
 
 /// Replace a schema, and edit its sinks to use the new version. Waiting messages keep the old one.
@@ -103,32 +109,41 @@ async fn show_schema(
 /// Repeating the request completes an interrupted attempt, and adds no version.
 #[utoipa::path(
     patch, path = "/api/v1/schemas/{name}", tag = "sinks and sources",
-    params(("name" = String, Path, description = "Schema name"), DiscardOptions),
+    params(("name" = String, Path, description = "Schema name"), DiscardOptions, TenantParam),
     request_body = SchemaUpdate,
     responses((status = OK, body = SchemaDetails), Problem)
 )]
 async fn update_schema(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     PathParam(name): PathParam<String>,
     JsonBody(request): JsonBody<SchemaUpdate>,
 ) -> Result<Json<SchemaDetails>, Problem> {
     let descriptor_set = validate(&request.descriptor_set).await?;
     let before = catalog::current(&node).await?;
-    let latest = find(&before, &name)?;
+    let latest = find(&before, scope, &name)?;
     let mut id = latest.id.clone();
     if latest.descriptor_set != descriptor_set {
         id.version += 1;
         let checked = id.clone();
         let command = blocking(move || replacement(&before, checked, descriptor_set)).await?;
-        commit(&node, &caller, "schema.update", id.to_string(), command).await?;
+        commit(&node, &caller, "schema.update", audit_target(&id), command).await?;
     }
-    let outdated = outdated_sinks(&catalog::current(&node).await?, &id);
+    let outdated = outdated_sinks(&catalog::current(&node).await?, scope, &id);
     for sink in outdated {
         // Every edit gives a sink the latest versions.
         let unchanged = ObjectSettings::default();
         let options = UpdateOptions::default();
-        let edit = catalog::update(&node, &caller, ObjectKind::Sink, &sink, &unchanged, options);
+        let edit = catalog::update(
+            &node,
+            &caller,
+            scope,
+            ObjectKind::Sink,
+            &sink,
+            &unchanged,
+            options,
+        );
         if let Err(problem) = edit.await {
             let error = format!(
                 "sink `{sink}` lacks the new version so far: {}",
@@ -137,40 +152,57 @@ async fn update_schema(
             return Err(Problem { error, ..problem });
         }
     }
-    details(&node, &name).await
+    details(&node, scope, &name).await
 }
 
 /// Delete a schema that no sink uses.
 #[utoipa::path(
     delete, path = "/api/v1/schemas/{name}", tag = "sinks and sources",
-    params(("name" = String, Path, description = "Schema name")),
+    params(("name" = String, Path, description = "Schema name"), TenantParam),
     responses((status = NO_CONTENT, description = "Schema deleted"), Problem)
 )]
 async fn delete_schema(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     PathParam(name): PathParam<String>,
 ) -> Result<StatusCode, Problem> {
     let catalog = catalog::current(&node).await?;
-    let command = CatalogCommand::DeleteSchema {
-        name: find(&catalog, &name)?.id.name.clone(),
-    };
-    commit(&node, &caller, "schema.delete", name, command).await?;
+    let name = find(&catalog, scope, &name)?.id.name.clone();
+    let target = name.to_string();
+    let command = CatalogCommand::DeleteSchema { name };
+    commit(&node, &caller, "schema.delete", target, command).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
+pub(super) fn check_version(cluster_version: u16) -> Result<(), Problem> {
+    if cluster_version >= 4 {
+        return Ok(());
+    }
+    let problem = Problem::new(Code::Conflict, "schemas need cluster version 4");
+    Err(problem.with_hint("finalize the upgrade first"))
+}
+
+pub(super) fn audit_target(id: &SchemaId) -> String {
+    format!("{} version {}", id.name, id.version)
+}
+
 async fn validate(base64: &str) -> Result<Vec<u8>, Problem> {
+    let base64 = base64.to_owned();
+    blocking(move || parse_descriptor_set(&base64)).await
+}
+
+pub(super) fn parse_descriptor_set(base64: &str) -> Result<Vec<u8>, Problem> {
     let descriptor_set = PayloadEncoding::Base64.decode(base64)?;
     if descriptor_set.len() > MAX_SCHEMA_BYTES {
         return Err(Problem::usage(CatalogRejection::SchemaLimit));
     }
-    blocking(move || match message_types(&descriptor_set) {
+    match message_types(&descriptor_set) {
         Ok(_) => Ok(descriptor_set),
         Err(error) => Err(Problem::usage(error).with_hint(
             "create the file with `protoc --include_imports --descriptor_set_out=FILE`",
         )),
-    })
-    .await
+    }
 }
 
 /// Fails if the new version lacks a type that a sink's rule names.
@@ -182,20 +214,24 @@ fn replacement(
     for sink in catalog.users_of_schema(&id.name) {
         let checked = check_replacement(&sink.spec, &id.name, &descriptor_set, catalog.schemas());
         checked.map_err(|error| {
-            Problem::new(Code::Conflict, format!("sink `{}`: {error}", sink.name))
-                .with_hint("keep the type until no rule names it")
+            Problem::new(
+                Code::Conflict,
+                format!("sink `{}`: {error}", sink.name.plain()),
+            )
+            .with_hint("keep the type until no rule names it")
         })?;
     }
     Ok(CatalogCommand::AddSchema { id, descriptor_set })
 }
 
 /// The names of the sinks whose current rule uses a version before `latest`.
-fn outdated_sinks(catalog: &Catalog, latest: &SchemaId) -> Vec<String> {
+fn outdated_sinks(catalog: &Catalog, scope: Scope, latest: &SchemaId) -> Vec<String> {
     let is_outdated = |id: &SchemaId| id.name == latest.name && id.version < latest.version;
     let sinks = catalog
         .connectors()
+        .filter(|sink| is_visible(sink, scope))
         .filter(|sink| sink.spec.schemas().iter().any(is_outdated));
-    sinks.map(|sink| sink.name.to_string()).collect()
+    sinks.map(|sink| sink.name.plain().to_owned()).collect()
 }
 
 async fn commit(
@@ -210,18 +246,22 @@ async fn commit(
     confirm(node, revision).await.map(drop)
 }
 
-fn find<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a PayloadSchema, Problem> {
-    let name = parse_name(name)?;
+fn find<'a>(catalog: &'a Catalog, scope: Scope, name: &str) -> Result<&'a PayloadSchema, Problem> {
+    let name = parse_name(scope.tenant, name)?;
     catalog.schemas().latest(&name).ok_or_else(|| {
         Problem::new(Code::NotFound, CatalogRejection::NoSchema(name).to_string())
             .with_hint("run `quorate schema list` to see the names")
     })
 }
 
-async fn details(node: &LocalNode, name: &str) -> Result<Json<SchemaDetails>, Problem> {
+async fn details(
+    node: &LocalNode,
+    scope: Scope,
+    name: &str,
+) -> Result<Json<SchemaDetails>, Problem> {
     let catalog = catalog::local(node)?;
-    let stored = find(&catalog, name)?;
-    let schema = info(node, &catalog, stored);
+    let stored = find(&catalog, scope, name)?;
+    let schema = info(node, &catalog, scope, stored);
     let descriptor_set = stored.descriptor_set.clone();
     blocking(move || {
         Ok(Json(SchemaDetails {
@@ -233,17 +273,18 @@ async fn details(node: &LocalNode, name: &str) -> Result<Json<SchemaDetails>, Pr
     .await
 }
 
-fn info(node: &LocalNode, catalog: &Catalog, latest: &PayloadSchema) -> SchemaInfo {
+fn info(node: &LocalNode, catalog: &Catalog, scope: Scope, latest: &PayloadSchema) -> SchemaInfo {
     let SchemaId { name, version } = &latest.id;
     let ids = catalog.schemas().iter().map(|schema| &schema.id);
     let earlier = ids.filter(|id| id.name == *name && id.version < *version);
     let sinks = catalog.users_of_schema(name);
+    let sinks = sinks.filter(|sink| is_visible(sink, scope));
     SchemaInfo {
-        name: name.to_string(),
+        name: name.plain().to_owned(),
         version: *version,
         created: node.cluster.clock_offset().format(latest.created),
         bytes: latest.descriptor_set.len() as u64,
-        sinks: sinks.map(|sink| sink.name.to_string()).collect(),
+        sinks: sinks.map(|sink| sink.name.plain().to_owned()).collect(),
         earlier_versions: earlier.map(|id| id.version).collect(),
     }
 }

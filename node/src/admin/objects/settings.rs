@@ -6,26 +6,33 @@ use std::num::{NonZeroU8, NonZeroU16};
 use std::time::Duration;
 
 use quorate_admin::api::{
-    DeliverySettings, ObjectSettings, ObjectType, OptionValue, OverflowPolicy, Problem, Secret,
-    SizeSetting,
+    Code, DeliverySettings, ObjectSettings, ObjectType, OptionValue, OverflowPolicy, Problem,
+    Secret, SizeSetting,
 };
 use quorate_conf::{ByteSize, HumanDuration, HumanDurationError};
 use quorate_connectors::{captured_filters, definition, escaping};
+use quorate_model::access::TenantQuotas;
+use quorate_model::ids::TenantId;
 use quorate_model::object::{
-    ConnectorSpec, ConsumerSettings, DeliveryPolicy, InvalidSpec, ObjectKind, ObjectName,
-    ObjectSpec, Options, Overflow, StreamInput, StreamStart,
+    CatalogRejection, ConnectorSpec, ConsumerSettings, DeliveryPolicy, InvalidSpec, MIN_SIZE_LIMIT,
+    ObjectKind, ObjectName, ObjectSpec, Options, Overflow, StreamInput, StreamStart,
 };
 use quorate_model::topic::filter::TopicFilter;
 use toml::Value;
 
-const OFF: &str = "off";
+use crate::admin::scope::Scope;
 
-pub(super) fn parse_name(text: &str) -> Result<ObjectName, Problem> {
-    ObjectName::new(text).map_err(|error| invalid("name", text, error))
+const OFF: &str = "off";
+/// A tenant's storage quota has room for this many streams of the default size. A queue or sink
+/// counts twice, because of its dead letters.
+const STREAMS_PER_QUOTA: u64 = 10;
+
+pub(super) fn parse_name(tenant: TenantId, text: &str) -> Result<ObjectName, Problem> {
+    ObjectName::in_tenant(tenant, text).map_err(|error| invalid("name", text, error))
 }
 
-pub(super) fn parse_filter(text: &str) -> Result<TopicFilter, Problem> {
-    TopicFilter::new(text).map_err(|error| invalid("topic filter", text, error))
+pub(super) fn parse_filter(tenant: TenantId, text: &str) -> Result<TopicFilter, Problem> {
+    TopicFilter::in_tenant(tenant, text).map_err(|error| invalid("topic filter", text, error))
 }
 
 pub(super) fn defaults(kind: ObjectKind) -> ObjectSpec {
@@ -40,6 +47,16 @@ pub(super) struct Declaration {
     given: ConsumerSettings,
     /// This is a sink, and its overflow policy was not given.
     omits_overflow: bool,
+    size: SizeOrigin,
+}
+
+/// Where the size limit of a declaration comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SizeOrigin {
+    Given,
+    Default,
+    /// The tenant's storage quota, which can change.
+    Quota,
 }
 
 impl Declaration {
@@ -55,6 +72,18 @@ impl Declaration {
                 prefetch: spec.prefetch(),
             },
             omits_overflow: false,
+            size: SizeOrigin::Given,
+        }
+    }
+
+    /// Lowers an omitted size limit, so that the first object does not exceed a storage quota.
+    pub(super) fn fit_into(&mut self, quotas: TenantQuotas) {
+        if let Some(quota) = quotas.max_stored_bytes
+            && self.size == SizeOrigin::Default
+        {
+            let share = MIN_SIZE_LIMIT.max(quota / STREAMS_PER_QUOTA);
+            self.spec.max_bytes = self.spec.max_bytes.min(share);
+            self.size = SizeOrigin::Quota;
         }
     }
 
@@ -75,6 +104,9 @@ impl Declaration {
     pub(super) fn into_update_of(mut self, existing: &ObjectSpec) -> ObjectSpec {
         if self.omits_overflow {
             self.spec.overflow = existing.overflow;
+        }
+        if self.size == SizeOrigin::Quota {
+            self.spec.max_bytes = existing.max_bytes;
         }
         let current = existing.original_topics();
         self.given.original_topics = self.given.original_topics.or(current);
@@ -97,18 +129,23 @@ fn consumer_settings(settings: &ObjectSettings) -> Result<ConsumerSettings, Prob
 
 /// Omitted settings get their defaults.
 pub(super) fn parse_new(
+    scope: Scope,
     kind: ObjectKind,
     settings: &ObjectSettings,
 ) -> Result<(ObjectName, Declaration), Problem> {
     let Some(name) = &settings.name else {
         return Err(Problem::usage(format!("a {kind} needs a `name`")));
     };
-    let name = parse_name(name)?;
-    let spec = merge(defaults(kind), settings)?;
+    let name = parse_name(scope.tenant, name)?;
+    let spec = merge(defaults(kind), scope, settings)?;
     let declaration = Declaration {
         spec,
         given: consumer_settings(settings)?,
         omits_overflow: kind == ObjectKind::Sink && settings.overflow.is_none(),
+        size: match settings.max_bytes {
+            Some(_) => SizeOrigin::Given,
+            None => SizeOrigin::Default,
+        },
     };
     Ok((name, declaration))
 }
@@ -117,13 +154,15 @@ pub(super) fn parse_new(
 /// draft, which must still be sealed.
 pub(super) fn merge(
     mut spec: ObjectSpec,
+    scope: Scope,
     settings: &ObjectSettings,
 ) -> Result<ObjectSpec, Problem> {
     let kind = spec.kind();
     reject_foreign_settings(kind, settings)?;
-    merge_input(&mut spec, settings)?;
+    merge_input(&mut spec, scope.tenant, settings)?;
+    let span = Span::of(&spec, scope, settings)?;
     if let Some(topics) = &settings.topics {
-        spec.topics = parse_topics(kind, topics)?;
+        spec.topics = parse_topics(kind, span, topics)?;
     }
     if let Some(size) = &settings.max_bytes {
         spec.max_bytes = parse_size(size)?;
@@ -157,13 +196,59 @@ pub(super) fn merge(
                 "a sink with a rule takes its topics from FROM; give either topics or a rule",
             ));
         }
-        spec.topics = definition::rule_topics(sql).map_err(Problem::usage)?;
+        let topics = definition::rule_topics(sql).map_err(Problem::usage)?;
+        spec.topics = span.qualify(topics)?;
     }
     spec.check().map_err(Problem::usage)?;
+    spec.check_owner(scope.tenant).map_err(Problem::usage)?;
+    if spec.spans_tenants() != (span == Span::AllTenants) {
+        return Err(Problem::usage(CatalogRejection::FixedSpan));
+    }
     Ok(spec)
 }
 
-fn merge_input(spec: &mut ObjectSpec, settings: &ObjectSettings) -> Result<(), Problem> {
+/// Where an object captures its topics.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Span {
+    Tenant(TenantId),
+    AllTenants,
+}
+
+impl Span {
+    fn of(spec: &ObjectSpec, scope: Scope, settings: &ObjectSettings) -> Result<Self, Problem> {
+        if !settings.all_tenants.unwrap_or(spec.spans_tenants()) {
+            return Ok(Self::Tenant(scope.tenant));
+        }
+        if scope.is_confined {
+            let error = "only the cluster's operator can have a sink over all tenants";
+            return Err(Problem::new(Code::NotAllowed, error));
+        }
+        if !scope.tenant.is_default() || spec.input().is_some() {
+            return Err(Problem::usage(InvalidSpec::Span));
+        }
+        Ok(Self::AllTenants)
+    }
+
+    fn qualify(self, plain: Vec<TopicFilter>) -> Result<Vec<TopicFilter>, Problem> {
+        let mut stored = Vec::new();
+        for filter in plain {
+            match self {
+                Self::Tenant(tenant) => stored.push(parse_filter(tenant, filter.as_str())?),
+                Self::AllTenants => {
+                    let in_others = filter.for_all_tenants().map_err(Problem::usage)?;
+                    stored.extend([filter, in_others]);
+                }
+            }
+        }
+        Ok(stored)
+    }
+}
+
+fn merge_input(
+    spec: &mut ObjectSpec,
+    tenant: TenantId,
+    settings: &ObjectSettings,
+) -> Result<(), Problem> {
     if settings.start.is_some() && (settings.stream.is_none() || spec.input().is_some()) {
         let hint = "add --stream, or move an existing sink with `quorate sink rewind`";
         return Err(Problem::usage("only a new sink of a stream takes a start").with_hint(hint));
@@ -178,7 +263,7 @@ fn merge_input(spec: &mut ObjectSpec, settings: &ObjectSettings) -> Result<(), P
             None => StreamStart::Latest,
         };
         sink.input = Some(StreamInput {
-            stream: parse_name(name)?,
+            stream: parse_name(tenant, name)?,
             start,
             rewinds: 0,
         });
@@ -199,13 +284,18 @@ pub(super) fn seal(draft: &mut ObjectSpec, stored: &Options) -> Result<Options, 
 }
 
 /// A source's filters are those of another broker, so they are taken as they are.
-fn parse_topics(kind: ObjectKind, topics: &[String]) -> Result<Vec<TopicFilter>, Problem> {
+fn parse_topics(
+    kind: ObjectKind,
+    span: Span,
+    topics: &[String],
+) -> Result<Vec<TopicFilter>, Problem> {
     let mut filters = Vec::new();
     for topic in topics {
         if kind == ObjectKind::Source {
-            filters.push(parse_filter(topic)?);
+            filters.push(parse_filter(TenantId::DEFAULT, topic)?);
         } else {
-            filters.extend(captured_filters(topic).map_err(Problem::usage)?);
+            let plain = captured_filters(topic).map_err(Problem::usage)?;
+            filters.extend(span.qualify(plain)?);
         }
     }
     Ok(filters)
@@ -241,13 +331,13 @@ pub(super) fn connection_settings(spec: &ObjectSpec, secrets: &Options) -> Optio
             OptionValue::Text(Secret::new(value.to_owned())),
         );
     }
-    let topics = spec.topics.iter().map(ToString::to_string).collect();
     Some(ObjectSettings {
-        topics: connector.sql.is_none().then_some(topics),
+        topics: connector.sql.is_none().then(|| spec.plain_topics()),
+        all_tenants: spec.spans_tenants().then_some(true),
         url: Some(Secret::new(connector.url.clone())),
         sql: connector.sql.clone(),
         options: Some(options),
-        stream: spec.input_stream().map(ToString::to_string),
+        stream: spec.input_stream().map(|name| name.plain().to_owned()),
         ..ObjectSettings::default()
     })
 }
@@ -295,6 +385,7 @@ fn reject_foreign_settings(kind: ObjectKind, settings: &ObjectSettings) -> Resul
         ("url", settings.url.is_some(), connectors),
         ("options", settings.options.is_some(), connectors),
         ("sql", settings.sql.is_some(), sinks),
+        ("all_tenants", settings.all_tenants.is_some(), sinks),
         ("stream", settings.stream.is_some(), sinks),
         ("start", settings.start.is_some(), sinks),
     ] {
@@ -410,9 +501,8 @@ fn option_differences(old: &Options, new: &Options) -> Vec<String> {
 }
 
 fn toml_values(spec: &ObjectSpec) -> Vec<(&'static str, Value)> {
-    let topics: Vec<&str> = spec.topics.iter().map(TopicFilter::as_str).collect();
     let mut values = vec![
-        ("topics", Value::from(topics)),
+        ("topics", Value::from(spec.plain_topics())),
         (
             "max_bytes",
             ByteSize::new(spec.max_bytes).to_string().into(),
@@ -421,7 +511,10 @@ fn toml_values(spec: &ObjectSpec) -> Vec<(&'static str, Value)> {
         ("overflow", overflow_info(spec.overflow).to_string().into()),
     ];
     if let Some(stream) = spec.input_stream() {
-        values.push(("stream", stream.as_str().into()));
+        values.push(("stream", stream.plain().into()));
+    }
+    if spec.spans_tenants() {
+        values.push(("all_tenants", true.into()));
     }
     if let Some(original_topics) = spec.original_topics() {
         values.push(("original_topics", original_topics.into()));

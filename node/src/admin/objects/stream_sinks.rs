@@ -23,6 +23,7 @@ use crate::admin::access::{confirm, try_again};
 use crate::admin::caller::Caller;
 use crate::admin::discard::{self, Loss};
 use crate::admin::local_node::LocalNode;
+use crate::admin::scope::Scope;
 
 const COUNT_TIME_LIMIT: Duration = Duration::from_secs(3);
 
@@ -38,13 +39,14 @@ pub(super) fn check_version(cluster_version: u16) -> Result<(), Problem> {
 /// Replaces the start in a new sink's settings with an offset.
 pub(super) async fn resolve_start(
     node: &LocalNode,
+    scope: Scope,
     settings: &mut ObjectSettings,
 ) -> Result<(), Problem> {
     let Some(name) = &settings.stream else {
         return Ok(());
     };
     check_version(catalog::cluster_version(node).await?)?;
-    let stream = catalog::find(&catalog::current(node).await?, Stream, name)?;
+    let stream = catalog::find(&catalog::current(node).await?, scope, Stream, name)?;
     let start = match &settings.start {
         Some(text) => streams::parse_start(text, node.time_of_day())?,
         None => StreamStart::Latest,
@@ -89,12 +91,13 @@ pub(super) async fn await_start(
 pub(super) async fn rewind(
     node: &LocalNode,
     caller: &Caller,
+    scope: Scope,
     name: &str,
     from: &str,
 ) -> Result<ObjectInfo, Problem> {
     let start = streams::parse_start(from, node.time_of_day())?;
     let (catalog, mut secrets) = catalog::current_with_secrets(node).await?;
-    let object = catalog::find(&catalog, Sink, name)?;
+    let object = catalog::find(&catalog, scope, Sink, name)?;
     let Some((old, stream)) = object.spec.input().zip(catalog.stream_of(&object.spec)) else {
         let error = format!("sink `{name}` reads no stream, so its delivered messages are gone");
         let hint = "only a sink that was created with --stream can be rewound";
@@ -119,12 +122,12 @@ pub(super) async fn rewind(
         spec,
         secrets: secrets.remove(&object.id).unwrap_or_default(),
     }));
-    let target = format!("{name}: offset {}", position.offset);
+    let target = format!("{}: offset {}", object.name, position.offset);
     let (revision, _) = node.commit(caller, "sink.rewind", target, command).await?;
     confirm(node, revision).await?;
     await_start(node, object.id, &input).await?;
     workers::reconcile(node, &object).await;
-    catalog::show(node, Sink, name).await
+    catalog::show(node, scope, Sink, name).await
 }
 
 async fn seek(
@@ -156,7 +159,7 @@ async fn loss(node: &LocalNode, sink: &Object, start: Offset) -> Result<Loss, Pr
         scan.run_for(node, BulkAction::Count, COUNT_TIME_LIMIT)
             .await?;
         let bound = if scan.is_done() { "" } else { "more than " };
-        let name = &sink.name;
+        let name = sink.name.plain();
         loss.include(Loss::new(scan.count, |messages| {
             format!("this {effect} {bound}{messages} that sink `{name}` has yet to deliver")
         }));

@@ -7,11 +7,11 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
     BulkQuery, BulkResult, DiscardOptions, ObjectInfo, ObjectPage, ObjectSettings, Problem,
-    StreamPage, StreamQuery, TestOptions,
+    StreamPage, StreamQuery, TenantParam, TestOptions,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_conf::HumanDuration;
-use quorate_model::ids::{ObjectId, Timestamp};
+use quorate_model::ids::{ObjectId, TenantId, Timestamp};
 use quorate_model::message_log::objects::{
     ObjectRequest, ObjectResponse, SeekError, StreamPosition, StreamRead,
 };
@@ -27,6 +27,7 @@ use super::messages::{self, PAGE_BYTES, malformed_response, message_info};
 use super::settings::parse_filter;
 use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
+use crate::admin::scope::Scope;
 use crate::admin::search::Search;
 
 /// A request starts no further read after this time, whether it searches or waits.
@@ -42,61 +43,77 @@ pub(super) fn router() -> Router {
 /// List streams, sorted by name.
 #[utoipa::path(
     get, path = "/api/v1/streams", tag = "streams and queues",
-    params(Search, PageRequest),
+    params(Search, PageRequest, TenantParam),
     responses((status = OK, body = ObjectPage), Problem)
 )]
 async fn list_streams(
     State(node): HandlerState,
+    scope: Scope,
     Search { search }: Search,
     page: PageRequest,
 ) -> Result<Json<ObjectPage>, Problem> {
-    catalog::list(&node, Stream, &search, &page).await.map(Json)
+    catalog::list(&node, scope, Stream, &search, &page)
+        .await
+        .map(Json)
 }
 
 /// Create a stream. It captures every matching message that is published after the response.
 #[utoipa::path(
     post, path = "/api/v1/streams", tag = "streams and queues",
+    params(TenantParam),
     request_body = ObjectSettings,
     responses((status = CREATED, body = ObjectInfo), Problem)
 )]
 async fn create_stream(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     JsonBody(settings): JsonBody<ObjectSettings>,
 ) -> Result<(StatusCode, Json<ObjectInfo>), Problem> {
-    let info = catalog::create(&node, &caller, Stream, &settings, TestOptions::default()).await?;
+    let info = catalog::create(
+        &node,
+        &caller,
+        scope,
+        Stream,
+        &settings,
+        TestOptions::default(),
+    )
+    .await?;
     Ok((StatusCode::CREATED, Json(info)))
 }
 
 /// Get a stream's settings and statistics.
 #[utoipa::path(
     get, path = "/api/v1/streams/{name}", tag = "streams and queues",
-    params(("name" = String, Path, description = "Stream name")),
+    params(("name" = String, Path, description = "Stream name"), TenantParam),
     responses((status = OK, body = ObjectInfo), Problem)
 )]
 async fn show_stream(
     State(node): HandlerState,
+    scope: Scope,
     PathParam(name): PathParam<String>,
 ) -> Result<Json<ObjectInfo>, Problem> {
-    catalog::show(&node, Stream, &name).await.map(Json)
+    catalog::show(&node, scope, Stream, &name).await.map(Json)
 }
 
 /// Change some of a stream's settings. Lower limits also apply to the messages that it holds.
 #[utoipa::path(
     patch, path = "/api/v1/streams/{name}", tag = "streams and queues",
-    params(("name" = String, Path, description = "Stream name"), DiscardOptions),
+    params(("name" = String, Path, description = "Stream name"), DiscardOptions, TenantParam),
     request_body = ObjectSettings,
     responses((status = OK, body = ObjectInfo), Problem)
 )]
 async fn update_stream(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     PathParam(name): PathParam<String>,
     JsonBody(settings): JsonBody<ObjectSettings>,
 ) -> Result<Json<ObjectInfo>, Problem> {
     let info = catalog::update(
         &node,
         &caller,
+        scope,
         Stream,
         &name,
         &settings,
@@ -109,32 +126,37 @@ async fn update_stream(
 /// Delete a stream, and disconnect its subscribers. One that holds messages needs `force`.
 #[utoipa::path(
     delete, path = "/api/v1/streams/{name}", tag = "streams and queues",
-    params(("name" = String, Path, description = "Stream name"), DiscardOptions),
+    params(("name" = String, Path, description = "Stream name"), DiscardOptions, TenantParam),
     responses((status = NO_CONTENT, description = "Stream deleted"), Problem)
 )]
 async fn delete_stream(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     PathParam(name): PathParam<String>,
 ) -> Result<StatusCode, Problem> {
-    catalog::delete(&node, &caller, Stream, &name).await?;
+    catalog::delete(&node, &caller, scope, Stream, &name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Read a stream's messages. Repeat the request with `from` set to `next` until `at_end`.
 #[utoipa::path(
     get, path = "/api/v1/streams/{name}/messages", tag = "streams and queues",
-    params(("name" = String, Path, description = "Stream name"), StreamQuery),
+    params(("name" = String, Path, description = "Stream name"), StreamQuery, TenantParam),
     responses((status = OK, body = StreamPage), Problem)
 )]
 async fn read_stream(
     State(node): HandlerState,
+    scope: Scope,
     PathParam(name): PathParam<String>,
     QueryParams(query): QueryParams<StreamQuery>,
 ) -> Result<Json<StreamPage>, Problem> {
-    let stream = catalog::find(&catalog::local(&node)?, Stream, &name)?.id;
+    let stream = catalog::find(&catalog::local(&node)?, scope, Stream, &name)?.id;
     let limit = PageRequest::check_limit(query.limit.unwrap_or(PageRequest::DEFAULT_LIMIT))?;
-    let topics = query.topic.as_deref().map(parse_plain_filter).transpose()?;
+    let topics = query.topic.as_deref();
+    let topics = topics
+        .map(|text| parse_unshared_filter(scope.tenant, text))
+        .transpose()?;
     let now = node.time_of_day();
     let start = parse_start(query.from.as_deref().unwrap_or("earliest"), now)?;
     let mut position = seek(&node, stream, start).await?;
@@ -151,18 +173,25 @@ async fn read_stream(
 /// Delete one publisher's messages from a stream. The others keep their offsets.
 #[utoipa::path(
     delete, path = "/api/v1/streams/{name}/messages", tag = "streams and queues",
-    params(("name" = String, Path, description = "Stream name"), BulkQuery, DiscardOptions),
+    params(
+        ("name" = String, Path, description = "Stream name"),
+        BulkQuery,
+        DiscardOptions,
+        TenantParam,
+    ),
     responses((status = OK, body = BulkResult), Problem)
 )]
 async fn purge_stream_messages(
     State(node): HandlerState,
     caller: Caller,
+    scope: Scope,
     PathParam(name): PathParam<String>,
     QueryParams(query): QueryParams<BulkQuery>,
 ) -> Result<Json<BulkResult>, Problem> {
     let result = bulk::run(
         &node,
         &caller,
+        scope,
         Stream,
         &name,
         Operation::PurgeMessages,
@@ -172,8 +201,8 @@ async fn purge_stream_messages(
     Ok(Json(result))
 }
 
-fn parse_plain_filter(text: &str) -> Result<TopicFilter, Problem> {
-    let filter = parse_filter(text)?;
+fn parse_unshared_filter(tenant: TenantId, text: &str) -> Result<TopicFilter, Problem> {
+    let filter = parse_filter(tenant, text)?;
     if filter.share_group().is_some() {
         return Err(Problem::usage("give a topic filter without `$share/`"));
     }

@@ -10,9 +10,10 @@ use quorate_admin::api::{Code, ObjectSettings, ObjectType, Problem, WorkerInfo, 
 use quorate_connectors::{
     BirthStore, ClientDirectory, NetworkOpener, State, Status, Unavailable, Workers,
 };
-use quorate_model::ids::{NodeId, ObjectId};
+use quorate_model::ids::{NodeId, ObjectId, TenantId};
 use quorate_model::object::{ConnectorState, Object, Options};
 use quorate_model::state::view::ClusterView;
+use quorate_model::tenant;
 use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_transport::KnownPeer;
@@ -23,6 +24,7 @@ use super::settings;
 use crate::admin::access::try_again;
 use crate::admin::local_node::LocalNode;
 use crate::admin::members::Query;
+use crate::admin::scope::Scope;
 use crate::process::{connector_socket_limit, open_file_limit};
 
 /// Exceeds the time that a worker's node takes for a connection test, or waits for the worker.
@@ -178,7 +180,7 @@ fn worker_info(node: &LocalNode, status: Status) -> WorkerInfo {
             State::Failing(_) => WorkerState::Failing,
             State::Paused => WorkerState::Paused,
         },
-        last_error,
+        last_error: last_error.map(|text| tenant::without_prefixes(&text).into_owned()),
         last_error_at: failed_at.map(|time| node.cluster.clock_offset().format(time)),
         delivered: status.delivered,
         skipped: status.skipped,
@@ -221,12 +223,20 @@ pub(in crate::admin) async fn reconcile_locally(
 /// Serves `Query::TestConnection`.
 pub(in crate::admin) async fn test_locally(
     node: &LocalNode,
+    tenant: TenantId,
     kind: ObjectType,
     given: &ObjectSettings,
 ) -> Result<(), Problem> {
-    let mut spec = settings::merge(settings::defaults(settings::parse_kind(kind)), given)?;
+    let scope = Scope {
+        tenant,
+        is_confined: false,
+    };
+    let defaults = settings::defaults(settings::parse_kind(kind));
+    let mut spec = settings::merge(defaults, scope, given)?;
     let secrets = settings::seal(&mut spec, &Options::default())?;
-    let result = local_workers(node)?.test_connection(&spec, &secrets).await;
+    let result = local_workers(node)?
+        .test_connection(tenant, &spec, &secrets)
+        .await;
     result.map_err(|reason| Problem::new(Code::Configuration, reason))
 }
 

@@ -44,7 +44,7 @@ pub(in crate::cli) async fn run(
     }
     output.text(&describe_changes(&plan))?;
     let verb = if args.dry_run { "would make" } else { "made" };
-    let changes = count(plan.changes.len() as u64, "change");
+    let changes = count((plan.schemas.len() + plan.changes.len()) as u64, "change");
     output.line(&format!("{verb} {changes}; {} unchanged", plan.unchanged))?;
     if plan.undeclared > 0 {
         let kept = plan.undeclared;
@@ -57,6 +57,11 @@ pub(in crate::cli) async fn run(
 
 fn describe_changes(plan: &ApplyPlan) -> String {
     let mut text = String::new();
+    for schema in &plan.schemas {
+        let line = format!("add version {} of schema {}", schema.version, schema.name);
+        text.push_str(&one_line(&line));
+        text.push('\n');
+    }
     for change in &plan.changes {
         let mut line = format!("{} {} {}", change.action, change.kind, change.name);
         if !change.settings.is_empty() {

@@ -401,6 +401,7 @@ fn topics(info: &ObjectInfo) -> String {
     match stream_of(info) {
         Some(stream) if filters.is_empty() => format!("all of stream {stream}"),
         Some(stream) => format!("{filters} of stream {stream}"),
+        None if info.all_tenants => format!("{filters} in all tenants"),
         None => filters,
     }
 }

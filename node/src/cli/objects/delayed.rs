@@ -72,7 +72,13 @@ pub(in crate::cli) async fn run(
                 client: client_id,
                 reason: None,
             };
-            let page = client.list_delayed(&selector, &args.request()).await?;
+            let mut request = args.request();
+            let mut page = client.list_delayed(&selector, &request).await?;
+            // The node may have passed only the messages of other publishers or tenants so far.
+            while page.messages.is_empty() && page.next.is_some() {
+                request.from = page.next;
+                page = client.list_delayed(&selector, &request).await?;
+            }
             let table = Table::new(&page.messages)
                 .right("ID", |message| Cell::optional(message.id.as_ref()))
                 .left("DUE", |message| Cell::optional(message.due.as_ref()))

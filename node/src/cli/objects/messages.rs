@@ -302,8 +302,11 @@ pub(super) async fn repeat_to_end(
 fn table(list: List, messages: &[StoredMessageInfo]) -> Table<'_, StoredMessageInfo> {
     let mut table = Table::new(messages)
         .right("ID", |message| Cell::optional(message.id.as_ref()))
-        .left("TIME", |message| &message.time)
-        .left("TOPIC", |message| &message.topic);
+        .left("TIME", |message| &message.time);
+    if messages.iter().any(|message| message.tenant.is_some()) {
+        table = table.left("TENANT", |message| Cell::optional(message.tenant.as_ref()));
+    }
+    table = table.left("TOPIC", |message| &message.topic);
     if list == List::DeadLetters {
         table = table
             .left("USER", |message| Cell::optional(message.user.as_ref()))

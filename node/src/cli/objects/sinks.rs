@@ -9,6 +9,8 @@ use quorate_admin::api::{
     RuleTestResult, Secret, TestOptions, UpdateOptions,
 };
 use quorate_connectors::{REPUBLISH_URL, schemas, sparkplug};
+use quorate_model::access::TenantName;
+use quorate_model::ids::TenantId;
 use quorate_model::object::SchemaRegistry;
 
 use super::catalog::{Catalog, DeleteArgs, ListArgs, NameArgs, SettingArgs};
@@ -35,6 +37,9 @@ pub(in crate::cli) enum SinkCommand {
         /// [default: latest]
         #[arg(long, value_name = "START", requires = "stream")]
         from: Option<String>,
+        /// Capture the topics in every tenant; the rule's field `tenant` tells them apart
+        #[arg(long, conflicts_with = "stream")]
+        all_tenants: bool,
         #[command(flatten)]
         args: SinkArgs,
     },
@@ -185,10 +190,16 @@ pub(in crate::cli) async fn run(
         output,
     };
     match command {
-        SinkCommand::Create { stream, from, args } => {
+        SinkCommand::Create {
+            stream,
+            from,
+            all_tenants,
+            args,
+        } => {
             let (target, mut settings, test) = args.into_parts()?;
             settings.stream = stream;
             settings.start = from;
+            settings.all_tenants = all_tenants.then_some(true);
             sinks.create(target, settings, test).await
         }
         SinkCommand::Update {
@@ -270,7 +281,10 @@ async fn test(global: &GlobalArgs, args: TestArgs, output: &Output) -> Result<()
     let result = if schemas::is_needed_by(&test.sql) {
         global.client()?.test_rule(&test).await?
     } else {
-        evaluate_rule(&test, "test-node", &SchemaRegistry::default())?
+        let given = global.tenant();
+        let tenant_name = given.as_deref().unwrap_or(TenantName::DEFAULT);
+        let schemas = SchemaRegistry::default();
+        evaluate_rule(&test, TenantId::DEFAULT, tenant_name, "test-node", &schemas)?
     };
     if args.json {
         return output.json(&result);

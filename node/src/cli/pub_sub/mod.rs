@@ -11,6 +11,7 @@ use std::sync::Arc;
 use clap::Args;
 use quorate_admin::api::{Problem, Secret};
 use quorate_client::{Connection, Endpoint};
+use quorate_model::access::TenantName;
 use quorate_model::retained::QoS;
 use quorate_model::text::{self, TextError};
 use quorate_mqtt::packet::Connect;
@@ -66,7 +67,12 @@ struct ConnectionArgs {
 
 impl ConnectionArgs {
     /// With a session expiry interval, resumes or creates a persistent session.
-    async fn open(&self, session_expiry_s: Option<u32>) -> Result<Connection, Failure> {
+    async fn open(
+        &self,
+        tenant: Option<String>,
+        session_expiry_s: Option<u32>,
+    ) -> Result<Connection, Failure> {
+        let login = self.login(tenant)?;
         let identity = self.cert.as_deref().zip(self.key.as_deref());
         let is_tls = self.tls || self.ca.is_some() || identity.is_some();
         let tls = if is_tls {
@@ -88,11 +94,24 @@ impl ConnectionArgs {
             clean_start: session_expiry_s.is_none(),
             session_expiry_s,
             keep_alive_s: self.keepalive,
-            user_name: self.user.as_deref(),
+            user_name: login.as_deref(),
             password: password.filter(|text| !text.is_empty()).map(str::as_bytes),
             ..Connect::new(Version::V5, client_id)
         };
         Ok(Connection::open(&endpoint, connect).await?)
+    }
+
+    fn login(&self, tenant: Option<String>) -> Result<Option<String>, Failure> {
+        let Some(tenant) = tenant.filter(|tenant| tenant != TenantName::DEFAULT) else {
+            return Ok(self.user.clone());
+        };
+        let tenant = TenantName::new(tenant).map_err(Problem::usage)?;
+        let Some(user) = &self.user else {
+            let hint = "pass --user, or omit --tenant if the listener or certificate decides it";
+            return Err(Failure::usage("--tenant needs a user to log in as", hint));
+        };
+        let login = format!("{tenant}{}{user}", TenantName::SEPARATOR);
+        Ok(Some(parse_text(&login).map_err(Problem::usage)?))
     }
 }
 

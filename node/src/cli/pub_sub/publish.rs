@@ -73,11 +73,11 @@ pub(in crate::cli) struct PubArgs {
     connection: ConnectionArgs,
 }
 
-pub(in crate::cli) async fn run(args: PubArgs) -> Result<(), Failure> {
+pub(in crate::cli) async fn run(args: PubArgs, tenant: Option<String>) -> Result<(), Failure> {
     let topic = args.topic.as_deref().or(args.topic_option.as_deref());
     let topic = TopicName::new(topic.unwrap_or_default()).map_err(Problem::usage)?;
     let payloads = payloads(&args)?;
-    let mut connection = args.connection.open(None).await?;
+    let mut connection = args.connection.open(tenant, None).await?;
     let template = Publication {
         topic: topic.as_str(),
         payload: &[],

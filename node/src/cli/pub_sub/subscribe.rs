@@ -55,7 +55,11 @@ pub(in crate::cli) struct SubArgs {
     connection: ConnectionArgs,
 }
 
-pub(in crate::cli) async fn run(args: SubArgs, output: &Output) -> Result<(), Failure> {
+pub(in crate::cli) async fn run(
+    args: SubArgs,
+    tenant: Option<String>,
+    output: &Output,
+) -> Result<(), Failure> {
     let filters = || args.filters.iter().chain(&args.topic);
     for filter in filters() {
         TopicFilter::new(filter.as_str())
@@ -63,7 +67,7 @@ pub(in crate::cli) async fn run(args: SubArgs, output: &Output) -> Result<(), Fa
     }
     let to_seconds = |expiry: Duration| u32::try_from(expiry.as_secs()).unwrap_or(u32::MAX);
     let session_expiry_s = args.session_expiry.map(to_seconds);
-    let mut connection = args.connection.open(session_expiry_s).await?;
+    let mut connection = args.connection.open(tenant, session_expiry_s).await?;
     for filter in filters() {
         let qos = args.qos.unwrap_or_else(|| default_qos(filter));
         connection.subscribe(filter, SubscriptionOptions::from_qos(qos))?;

@@ -38,12 +38,6 @@ fn stdout_of(arguments: &[&str]) -> String {
     run(arguments).expect_success().to_owned()
 }
 
-/// Returns the response body of a GET request to the node's admin port.
-fn response_body(node: &Node, path: &str) -> String {
-    let response = node.http_get(path).unwrap();
-    response.split_once("\r\n\r\n").unwrap().1.to_owned()
-}
-
 /// Makes `text` fit into one cell of a Markdown table.
 fn table_cell(text: &str) -> String {
     text.trim().replace('\n', " ").replace('|', "\\|")
@@ -131,7 +125,7 @@ const METRICS_INTRODUCTION: &str = "\
 
 Every node serves these metrics in the Prometheus text format at `/metrics` on `admin.bind`. A node
 with both roles exports all of them except `quorate_replicant_*`. [Monitor](../guides/monitor.md)
-suggests alerts.
+suggests alerts. Series with the label `tenant` are shown only to a scrape with an API key.
 
 | Metric, type and labels | Description |
 | --- | --- |
@@ -147,22 +141,34 @@ struct MetricDescription {
 }
 
 /// Returns the node's metrics as soon as they contain `expected`.
-fn wait_for_metrics(node: &Node, expected: &str) -> String {
-    wait_for_text(&[expected], || Ok(response_body(node, "/metrics")))
+fn wait_for_metrics(node: &Node, key: &str, expected: &str) -> String {
+    let request = format!("GET /metrics HTTP/1.0\r\nAuthorization: Bearer {key}\r\n\r\n");
+    wait_for_text(&[expected], || {
+        let response = node.http_exchange(&request).unwrap();
+        Ok(response.split_once("\r\n\r\n").unwrap().1.to_owned())
+    })
 }
 
 #[test]
 fn metrics_page_is_up_to_date() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), 1, 1);
-    let create = cluster.cores[0].cli("queue create jobs --topic jobs");
-    create.expect_success();
+    let core = &cluster.cores[0];
+    for line in [
+        "queue create jobs --topic jobs",
+        "tenant create acme --max-connections 1",
+        "queue create jobs --topic jobs --tenant acme",
+    ] {
+        core.cli(line).expect_success();
+    }
+    let created = core.cli("api-key create --role viewer");
+    let key = created.expect_success().trim();
     // Some metrics appear only once their component has started: wait for the core's first sample
     // of the cluster, the per-shard metrics of its message log, and the replicant's MQTT broker.
-    wait_for_metrics(&cluster.cores[0], "quorate_tolerated_core_failures");
-    wait_for_metrics(&cluster.cores[0], "{kind=");
-    let core_metrics = wait_for_metrics(&cluster.cores[0], "{shard=");
-    let replicant_metrics = wait_for_metrics(&cluster.replicants[0], "quorate_connections");
+    wait_for_metrics(core, key, "quorate_tolerated_core_failures");
+    wait_for_metrics(core, key, "{kind=");
+    let core_metrics = wait_for_metrics(core, key, "{shard=");
+    let replicant_metrics = wait_for_metrics(&cluster.replicants[0], key, "quorate_connections");
 
     let mut metrics = BTreeMap::<&str, MetricDescription>::new();
     for (role, text) in [("cores", &core_metrics), ("replicants", &replicant_metrics)] {

@@ -9,4 +9,5 @@ mod mosquitto_conf;
 mod oidc;
 mod replicant_secret;
 mod revocation;
+mod tenant_admin;
 mod users_and_rules;

@@ -1,10 +1,11 @@
-"""The parts of incidents in which one client abuses a stream, a sink or the delayed messages."""
+"""The parts of incidents in which a client or a tenant abuses what it shares with the fleet."""
 
+import hashlib
 import json
 import re
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from time import monotonic
 
 from quorate_e2e import mqtt
@@ -26,6 +27,13 @@ BATCH_SECONDS = 0.02
 # Below the broker's Receive Maximum.
 MAX_BATCH = 1000
 
+TENANT = "noisy"
+TENANT_USERS = 1000
+TENANT_CONNECTIONS = 200
+TENANT_SESSIONS = 50
+# On each node.
+TENANT_MESSAGE_RATE = 500
+
 
 def flood(client, count, seconds, topic, payload, properties=b""):
     """Publishes at an even rate, and catches up after slow responses. Refusals do not stop it."""
@@ -44,6 +52,73 @@ def burst(client, count, topic, payload, properties=b""):
     packets = (client.encode_publish(topic, payload, properties) for _ in range(count))
     client.socket.sendall(b"".join(packets))
     return sum(client.puback() < mqtt.FIRST_ERROR_CODE for _ in range(count))
+
+
+class NoisyTenant:
+    """A tenant whose users and client IDs are those of the fleet's devices."""
+
+    def __init__(self, trial):
+        self.trial = trial
+        self.names = [f"device-{index}" for index in range(TENANT_USERS)]
+        self.connections = ExitStack()
+
+    def __enter__(self):
+        quotas = [
+            f"--max-connections={TENANT_CONNECTIONS}",
+            f"--max-sessions={TENANT_SESSIONS}",
+            f"--max-message-rate={TENANT_MESSAGE_RATE}",
+            "--max-stored-bytes=4MB",
+        ]
+        self.trial.administer("tenant", "create", TENANT, *quotas)
+        digest = hashlib.sha256(mqtt.PASSWORD.encode()).hexdigest()
+        table = "user_id,password_hash\n" + "".join(f"{name},{digest}\n" for name in self.names)
+        options = ["--format=emqx", "--algorithm=sha256", "--salt-position=disable"]
+        self.trial.administer("user", "import", "-", *options, f"--tenant={TENANT}", stdin=table)
+        return self
+
+    def __exit__(self, *_):
+        with self.connections:
+            self.trial.administer("tenant", "delete", TENANT, "--yes")
+
+    def admitted(self, count, **options):
+        """Yields those of `count` new identities that can connect."""
+        for _ in range(count):
+            name = self.names.pop(0)
+            login = f"{TENANT}:{name}"
+            try:
+                client = self.trial.deployment.connect(name, login, mqtt.PASSWORD, **options)
+            except mqtt.Refused:
+                continue
+            yield self.connections.enter_context(client)
+
+    def flood(self, seconds):
+        """Exceeds each quota. The fleet's consumers would find these payloads unreadable."""
+        expect = self.trial.expect
+        sessions = 0
+        for client in self.admitted(TENANT_SESSIONS + 20, persistent=True):
+            client.subscribe("devices/#")
+            client.disconnect()
+            sessions += 1
+        expect(f"the tenant gets its sessions, not {sessions}", sessions == TENANT_SESSIONS)
+        clients = list(self.admitted(TENANT_CONNECTIONS + 50))
+        is_at_quota = len(clients) == TENANT_CONNECTIONS
+        expect(f"the tenant gets its connections, not {len(clients)}", is_at_quota)
+
+        payload = self.trial.random.randbytes(1000)
+        levels = ["reading", "job", "alert", "status", "command"]
+        start = monotonic()
+        sent = 0
+        while monotonic() < start + seconds:
+            for client in clients:
+                topics = (f"devices/{client.client_id}/{level}" for level in levels)
+                client.socket.sendall(b"".join(client.encode_publish(t, payload) for t in topics))
+            for client in clients:
+                for _ in levels:
+                    client.puback()
+                    sent += 1
+        # Each node also allows a burst of a second.
+        allowed = len(self.trial.nodes) * TENANT_MESSAGE_RATE * (monotonic() - start + 2)
+        expect(f"the tenant stays within its rate, not {sent} messages", sent <= allowed)
 
 
 class Archive:

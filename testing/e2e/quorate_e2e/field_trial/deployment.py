@@ -176,13 +176,13 @@ class Deployment:
         _, flags_offset = mqtt.decode_length(connack, 1)
         return connack[flags_offset + 1] == BAD_CREDENTIALS
 
-    def connect(self, client_id, user, secret=None):
+    def connect(self, client_id, user, secret=None, **options):
         """Returns a blocking client, which is much faster than paho and is not judged."""
         tls = ssl.create_default_context(cafile=self.pki.ca)
         plain = socket.create_connection((HOST, MQTT_PORT), mqtt.TIMEOUT)
         stream = tls.wrap_socket(plain, server_hostname=HOST)
         secret = secret or password(user)
-        return mqtt.connect(None, client_id, user=user, password=secret, stream=stream)
+        return mqtt.connect(None, client_id, user=user, password=secret, stream=stream, **options)
 
     def take_deliveries(self):
         """Yields what the sinks have delivered since the previous call."""

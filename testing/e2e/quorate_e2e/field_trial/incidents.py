@@ -13,6 +13,7 @@ from quorate_e2e.field_trial.abuse import (
     Archive,
     Capture,
     Export,
+    NoisyTenant,
     burst,
     fleet_rule,
     fleet_stream,
@@ -361,6 +362,13 @@ def stolen_login(trial):
     trial.remedy("user", "reinstate", revoked, "--undo")
     for user in TECHNICIANS:
         trial.administer("user", "remove", user, "--yes")
+
+
+@abuse
+def tenant_flood(trial):
+    """A tenant exceeds all its quotas with the fleet's client IDs and topics, and is deleted."""
+    with Archive(trial) as archive, trial.harm(alarm=None), NoisyTenant(trial) as tenant:
+        archive.withstand(lambda: tenant.flood(2 * ABUSE_SECONDS))
 
 
 @sink_incident

@@ -54,6 +54,8 @@ pub struct Machine {
 /// The broker's end of a new connection.
 pub struct Incoming {
     pub stream: UnixStream,
+    /// The index of the listener.
+    pub listener: u16,
     /// The name in the client's certificate.
     pub user: Option<String>,
 }
@@ -167,13 +169,14 @@ impl Machine {
     }
 
     /// Opens a connection and returns the client's end, or `None` if no broker is listening.
-    pub fn connect(&self, user: Option<&str>) -> Option<UnixStream> {
+    pub fn connect(&self, listener: u16, user: Option<&str>) -> Option<UnixStream> {
         let mut accept_queue = lock(&self.accept_queue);
         let accept_queue = accept_queue.as_mut()?;
         let (client_end, broker_end) = UnixStream::pair()
             .unwrap_or_else(|error| panic!("failed to create a socket pair: {error}"));
         accept_queue.push_back(Incoming {
             stream: broker_end,
+            listener,
             user: user.map(str::to_owned),
         });
         Some(client_end)

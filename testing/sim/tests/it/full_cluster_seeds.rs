@@ -94,6 +94,16 @@ fn recorded_skew_and_a_jump_during_an_outage_expire_nothing() {
 }
 
 #[test]
+fn nothing_crosses_between_tenants_with_the_same_names() {
+    let outcomes = assert_seeds_pass(3..=3, |seed| FullClusterPlan {
+        load_ms: 1_500,
+        faults: Vec::new(),
+        ..FullClusterPlan::tenants(seed)
+    });
+    assert_coverage(&outcomes, &[("received", 10)]);
+}
+
+#[test]
 #[ignore = "slow: run by .ci/full slow-tests"]
 fn only_hogs_lose_messages_when_the_log_is_full() {
     let outcomes = assert_seeds_pass(1..=8, FullClusterPlan::backlog);

@@ -9,6 +9,7 @@
     reason = "prints the seed that detects each mutant"
 )]
 
+use quorate_sim::scenarios::full_cluster::tenants::ISOLATION;
 use std::env;
 use std::ops::RangeInclusive;
 use std::process::Command;
@@ -153,6 +154,7 @@ const CASES: &[(&str, Detector, &[&str])] = &[
         FullCluster,
         &["queue order", "sink order"],
     ),
+    ("TenantsShareTopics", FullCluster, &[ISOLATION]),
     ("SinkAckBeforeDelivery", FullCluster, &["sink delivery"]),
     ("SinkCursorBeforeDelivery", FullCluster, &["sink delivery"]),
     ("SourceAckBeforePublish", FullCluster, &["source delivery"]),
@@ -242,6 +244,7 @@ fn full_cluster_plan(seed: u64, mutant: &str) -> FullClusterPlan {
             FullClusterPlan::connectors(seed)
         }
         "EvictOldestPublisher" | "RefuseEveryPublisher" => FullClusterPlan::flood(seed),
+        "TenantsShareTopics" => FullClusterPlan::tenants(seed),
         "SkipHandover" => FullClusterPlan::resize(seed),
         "HoldNoPartition" => FullClusterPlan::partitions(seed),
         _ => FullClusterPlan::new(seed),

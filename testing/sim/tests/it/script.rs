@@ -261,7 +261,7 @@ impl Script {
 
     #[track_caller]
     fn open_as(&self, machine: u64, version: Version, user: Option<&str>) -> Client {
-        let socket = self.machine(machine).connect(user);
+        let socket = self.machine(machine).connect(0, user);
         let socket = socket.expect("the node accepts no connections");
         socket.set_nonblocking(true).unwrap();
         Client::from_stream(Box::new(SteppingStream(socket)), version)

@@ -18,8 +18,10 @@ use futures::future::join;
 use parking_lot::Mutex;
 use quorate_conf::{PostgresAuthConfig, Secret, SslMode, resolve_secret};
 use quorate_model::access::{Grant, Method, PasswordHash, Principal, Rule, UserName};
+use quorate_model::ids::TenantId;
 use quorate_outbound::{TlsOptions, TlsPart};
 use quorate_postgres::{Access, Connection, Pool, PoolOptions, is_out_of_connections};
+use serde_json::Value;
 use tokio::time::timeout;
 use tokio_postgres::Error;
 use tokio_postgres::error::SqlState;
@@ -31,17 +33,20 @@ use crate::acl::{self, MAX_RULES, RuleRow};
 use crate::error::{Refusal, SetupError};
 use crate::login::Login;
 use crate::template::Field;
+use crate::tenancy::Tenancy;
 
 const USER: Shape = Shape {
     key: "auth.postgres.user_query",
     required: &["password_hash"],
     optional: &["salt", "is_superuser"],
+    as_json: &["tenant"],
     max_rows: 1,
 };
 const ACL: Shape = Shape {
     key: "auth.postgres.acl_query",
     required: &["permission", "action", "topic"],
     optional: &["qos", "retain"],
+    as_json: &[],
     // The extra row reveals that there are too many.
     max_rows: MAX_RULES + 1,
 };
@@ -113,7 +118,7 @@ impl Database {
         match timeout(self.timeout, self.fetch(&lookup)).await {
             Ok(Ok(rows)) => {
                 *self.answered_at.lock() = Some(Instant::now());
-                self.interpret(name, &rows)
+                self.interpret(&name, &login.tenancy, &rows)
             }
             Ok(Err(error)) => Err(self.classify(&error, started)),
             Err(_) => {
@@ -144,7 +149,7 @@ impl Database {
                 result => return result,
             }
         }
-        let connection = self.pool.open(()).await?;
+        let connection = self.pool.open(self.pool.unlimited_route(), ()).await?;
         self.fetch_on(connection, lookup).await
     }
 
@@ -202,11 +207,16 @@ impl Database {
         }
     }
 
-    fn interpret(&self, name: UserName, rows: &Rows) -> Result<Answer, Failure> {
+    fn interpret(
+        &self,
+        name: &UserName,
+        tenancy: &Tenancy,
+        rows: &Rows,
+    ) -> Result<Answer, Failure> {
         let Some(user) = &rows.user else {
             return Ok(Answer::Pass);
         };
-        let [hash, salt, is_superuser] = user.values().map_err(Failure::InvalidRow)?;
+        let [hash, salt, is_superuser, tenant] = user.values().map_err(Failure::InvalidRow)?;
         if hash.is_empty() {
             return Ok(Answer::Deny);
         }
@@ -216,17 +226,35 @@ impl Database {
         let is_superuser = matches!(is_superuser.trim_end(), "true" | "1");
         let has_rules = self.acl_query.is_some() && !is_superuser;
         let rules = has_rules.then(|| parse_rules(&rows.acl)).transpose();
-        // Only a client that knows the password learns of a bad rule.
-        let verdict = rules.map_err(Refusal::InvalidRow).map(|rules| {
+        // Only a client that knows the password learns of a bad tenant or rule.
+        let verdict = self.tenant(tenant, tenancy).and_then(|tenant| {
             let grant = Grant {
                 is_superuser,
-                rules,
+                rules: rules.map_err(Refusal::InvalidRow)?,
                 ..Grant::default()
             };
+            let name = name.moved_to(tenant);
             let method = Method::Http(Box::new(grant));
-            Some(Box::new(Principal { name, method }))
+            Ok(Some(Box::new(Principal { name, method })))
         });
         Ok(Answer::Verify(hash, verdict))
+    }
+
+    /// `column` is JSON, or empty if the query has no column `tenant`.
+    fn tenant(&self, column: &str, tenancy: &Tenancy) -> Result<TenantId, Refusal> {
+        if column.is_empty() {
+            return Ok(tenancy.tenant());
+        }
+        let name = serde_json::from_str::<String>(column);
+        let name = name.map_err(|_| Refusal::UnknownTenant)?;
+        // A column of type `char(n)` is padded.
+        let tenant = tenancy.resolve(Some(&Value::from(name.trim_end())))?;
+        let has_rules_by_tenant = self.acl_query.iter().any(|query| query.uses(Field::Tenant));
+        if has_rules_by_tenant && tenant != tenancy.tenant() {
+            let reason = "its tenant is not the ${tenant} by which acl_query has selected rules";
+            return Err(Refusal::InvalidRow(reason));
+        }
+        Ok(tenant)
     }
 }
 

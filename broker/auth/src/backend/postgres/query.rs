@@ -22,6 +22,8 @@ pub(super) struct Shape {
     pub(super) key: &'static str,
     pub(super) required: &'static [&'static str],
     pub(super) optional: &'static [&'static str],
+    /// Optional columns that are returned as JSON, so that NULL differs from a missing column.
+    pub(super) as_json: &'static [&'static str],
     pub(super) max_rows: usize,
 }
 
@@ -36,7 +38,7 @@ pub(super) type Parameters = Vec<Parameter>;
 /// Sent as text without a type, so that the server parses it as it would a literal in its place.
 pub(super) struct Parameter(String);
 
-/// The required columns, then the optional ones. NULL and a missing column are empty.
+/// The columns in the order of their [`Shape`]. A missing one is empty, and so is NULL as text.
 pub(super) struct Row(pub(super) Vec<String>);
 
 impl Query {
@@ -113,7 +115,9 @@ impl Shape {
         // Unlike a column, a field of a JSON object may be missing.
         let optional = self.optional.iter();
         let optional = optional.map(|name| format!("to_json(query_result) ->> '{name}'"));
-        let values = required.chain(optional);
+        let as_json = self.as_json.iter();
+        let as_json = as_json.map(|name| format!("(to_json(query_result) -> '{name}')::text"));
+        let values = required.chain(optional).chain(as_json);
         let columns = values.map(|value| format!("left({value}, {VALUE_LIMIT})"));
         let columns = Vec::from_iter(columns).join(", ");
         let max_rows = self.max_rows;

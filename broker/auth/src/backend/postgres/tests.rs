@@ -6,6 +6,7 @@ use quorate_model::retained::QoS;
 
 use super::query::VALUE_LIMIT;
 use super::*;
+use crate::fixture::{ACME, policy_with_tenants};
 use crate::password;
 
 fn config() -> PostgresAuthConfig {
@@ -27,13 +28,14 @@ fn row(values: &[&str]) -> Row {
     Row(values.iter().copied().map(str::to_owned).collect())
 }
 
-fn answer(config: &PostgresAuthConfig, user: [&str; 3], acl: &[[&str; 5]]) -> Answer {
+fn answer(config: &PostgresAuthConfig, user: [&str; 4], acl: &[[&str; 5]]) -> Answer {
     let rows = Rows {
         user: Some(row(&user)),
         acl: acl.iter().map(|values| row(values)).collect(),
     };
     let name = UserName::new("alice").unwrap();
-    database(config).interpret(name, &rows).unwrap()
+    let tenancy = Tenancy::new(None, &policy_with_tenants(&[]));
+    database(config).interpret(&name, &tenancy, &rows).unwrap()
 }
 
 fn grant(
@@ -41,7 +43,7 @@ fn grant(
     superuser: &str,
     acl: &[[&str; 5]],
 ) -> Result<Grant, Refusal> {
-    let Answer::Verify(_, verdict) = answer(config, ["pencil", "", superuser], acl) else {
+    let Answer::Verify(_, verdict) = answer(config, ["pencil", "", superuser, ""], acl) else {
         panic!("the password is not checked");
     };
     Ok(verdict?.unwrap().grant().unwrap().clone())
@@ -147,7 +149,7 @@ fn hash_of_another_algorithm_or_an_excessive_cost_is_unusable() {
     ] {
         assert!(hashing.convert(hash, "").is_err(), "{hash}");
     }
-    assert_eq!(answer(&config(), ["", "", "true"], &[]), Answer::Deny);
+    assert_eq!(answer(&config(), ["", "", "true", ""], &[]), Answer::Deny);
 }
 
 #[test]
@@ -211,4 +213,25 @@ fn slow_failure_is_a_stall_only_if_nothing_else_was_answered() {
     assert!(!is_stall(Instant::now()));
     *database.answered_at.lock() = Some(Instant::now());
     assert!(!is_stall(long_ago));
+}
+
+#[test]
+fn tenant_column_may_be_missing_but_not_empty() {
+    let tenant_of = |config: &PostgresAuthConfig, column: &str| {
+        let Answer::Verify(_, verdict) = answer(config, ["pencil", "", "", column], &[]) else {
+            panic!("the password is not checked");
+        };
+        verdict.map(|principal| principal.unwrap().name.tenant())
+    };
+    assert_eq!(tenant_of(&config(), ""), Ok(TenantId::DEFAULT));
+    assert_eq!(tenant_of(&config(), "\"acme\""), Ok(ACME));
+    for column in ["null", "\"\"", "\"gone\""] {
+        assert_eq!(tenant_of(&config(), column), Err(Refusal::UnknownTenant));
+    }
+    let rules_by_tenant = PostgresAuthConfig {
+        acl_query: Some("SELECT * FROM rules WHERE tenant = ${tenant}".to_owned()),
+        ..config()
+    };
+    let with_foreign_rules = tenant_of(&rules_by_tenant, "\"acme\"");
+    assert!(matches!(with_foreign_rules, Err(Refusal::InvalidRow(_))));
 }

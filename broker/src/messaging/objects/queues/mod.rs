@@ -7,6 +7,7 @@
 mod consumers;
 mod deliveries;
 
+use quorate_model::tenant;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::{Arc, Weak};
@@ -530,7 +531,7 @@ impl QueueHandler<'_> {
                 outlet::time_property(state.clock_offset, fetched.time),
             ),
         ];
-        let topic = (ORIGINAL_TOPIC_PROPERTY, fetched.topic);
+        let topic = (ORIGINAL_TOPIC_PROPERTY, tenant::plain(fetched.topic));
         set_user_properties(record.properties, &added, topic, &mut state.properties);
         let meta = MessageMeta {
             qos: QoS::AtLeastOnce,

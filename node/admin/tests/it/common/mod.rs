@@ -65,6 +65,7 @@ impl Backend for FakeNode {
                 key_id: None,
                 operator: None,
                 expires: None,
+                tenant: None,
             })
         })
     }

@@ -8,7 +8,7 @@ use quorate_admin::api::{
     BanInfo, ClientInfo, Diagnosis, DisconnectInfo, Finding, FindingExample, PersistentSessionInfo,
     SessionInfo, SubscriptionInfo,
 };
-use quorate_model::ids::Timestamp;
+use quorate_model::ids::{TenantId, Timestamp};
 
 use super::catalog::{CHECK_SUBSCRIBE_RULES, finding, messages};
 use super::records::{NodeRecords, Stage};
@@ -21,9 +21,11 @@ const MAX_REFUSALS: usize = 10;
 const RESTORE_RIGHT: &str = "Restore its right to these messages. `quorate acl check --action \
     subscribe --topic TOPIC --user NAME --client ID` finds the rule.";
 
+/// They have no tenant, so only the default one is told of them.
+const HANDSHAKES: &str = "failed handshakes";
 /// What every node records.
 const RECORDED: [&str; 7] = [
-    "failed handshakes",
+    HANDSHAKES,
     "refused logins",
     "disconnects",
     "denied and refused publishes",
@@ -34,6 +36,7 @@ const RECORDED: [&str; 7] = [
 
 #[derive(Default)]
 pub(super) struct Evidence {
+    pub(super) tenant: TenantId,
     pub(super) now: Timestamp,
     /// Present if a node owns the client ID.
     pub(super) held: Option<ClientInfo>,
@@ -399,10 +402,12 @@ impl Evidence {
         }
         let mut checked: Vec<String> = checked.into_iter().map(str::to_owned).collect();
         let has_overflowed = self.nodes.iter().any(|(_, records)| records.has_overflowed);
+        let is_visible = |check: &&str| self.tenant.is_default() || *check != HANDSHAKES;
+        let recorded = RECORDED.into_iter().filter(is_visible);
         if self.unreachable.is_empty() && !has_overflowed {
-            checked.extend(RECORDED.map(str::to_owned));
+            checked.extend(recorded.map(str::to_owned));
         } else if !self.nodes.is_empty() {
-            checked.extend(RECORDED.map(|check| format!("{check} (in part)")));
+            checked.extend(recorded.map(|check| format!("{check} (in part)")));
         }
         checked
     }
@@ -450,7 +455,9 @@ impl Evidence {
             add("its in-flight window and rate limits: no node reported a connection");
         }
         if self.connection().is_none() {
-            if !self.is_address_given {
+            if !self.tenant.is_default() {
+                add("failed handshakes: they have no tenant, so only the default one shows them");
+            } else if !self.is_address_given {
                 add(
                     "whose handshakes failed: they have no client ID, so give the device's address",
                 );
@@ -610,5 +617,17 @@ mod tests {
         assert_eq!(diagnosis.checked, ["bans"]);
         assert!(diagnosis.unchecked[0].contains("no core"));
         assert!(diagnosis.unchecked[1].contains("rep1"));
+    }
+
+    #[test]
+    fn tenant_is_told_that_handshakes_were_not_checked() {
+        let evidence = Evidence {
+            tenant: TenantId::new(1),
+            ..Evidence::default()
+        };
+        let diagnosis = evidence.diagnose(String::new());
+        let is_about_handshakes = |check: &String| check.starts_with(HANDSHAKES);
+        assert!(!diagnosis.checked.iter().any(is_about_handshakes));
+        assert!(diagnosis.unchecked.iter().any(is_about_handshakes));
     }
 }

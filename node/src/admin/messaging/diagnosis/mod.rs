@@ -15,9 +15,12 @@ use axum::Json;
 use axum::extract::State;
 use findings::Evidence;
 use futures::future::join3;
-use quorate_admin::api::{BanInfo, Code, Diagnosis, DisconnectInfo, Problem, SessionInfo};
+use quorate_admin::api::{
+    BanInfo, Code, Diagnosis, DisconnectInfo, Problem, SessionInfo, TenantParam,
+};
 use quorate_admin::{PathParam, QueryParams};
-use quorate_model::cluster::ban::BanSubject;
+use quorate_model::cluster::ban::{Ban, BanSubject};
+use quorate_model::ids::TenantId;
 use quorate_model::session::client_id::ClientId;
 use records::NodeRecords;
 pub(in crate::admin) use records::local_records;
@@ -28,8 +31,11 @@ use super::clients::{recent_disconnects, show_client};
 use super::sessions::show_session;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::members::Query;
+use crate::admin::scope::Scope;
 
 const MAX_DISCONNECTS: u32 = 20;
+/// Replaces the reason for a ban in all tenants, which may name any of them.
+const CLUSTER_BAN_REASON: &str = "the cluster's operator has banned this address in all tenants";
 
 pub(super) fn router() -> Router {
     Router::new().routes(routes!(diagnose_client))
@@ -47,27 +53,43 @@ struct DiagnosisQuery {
 /// Find out why a client cannot connect, publish or receive. It need never have been connected.
 #[utoipa::path(
     get, path = "/api/v1/diagnosis", tag = "clients",
-    params(DiagnosisQuery),
+    params(DiagnosisQuery, TenantParam),
     responses((status = OK, body = Diagnosis), Problem)
 )]
 async fn diagnose_client(
     State(node): HandlerState,
+    scope: Scope,
     QueryParams(query): QueryParams<DiagnosisQuery>,
 ) -> Result<Json<Diagnosis>, Problem> {
     let id = query.client;
-    let client = ClientId::new(id.as_str()).map_err(Problem::usage)?;
+    let tenant = scope.tenant;
+    let client = ClientId::in_tenant(tenant, &id).map_err(Problem::usage)?;
     let given_address = query.address.as_deref().map(parse_address).transpose()?;
 
     let (held, stored, list) = join3(
-        Box::pin(show_client(State(node.clone()), PathParam(id.clone()))),
-        Box::pin(show_session(State(node.clone()), PathParam(id.clone()))),
-        Box::pin(recent_disconnects(&node, Some(id.clone()), MAX_DISCONNECTS)),
+        Box::pin(show_client(
+            State(node.clone()),
+            scope,
+            PathParam(id.clone()),
+        )),
+        Box::pin(show_session(
+            State(node.clone()),
+            scope,
+            PathParam(id.clone()),
+        )),
+        Box::pin(recent_disconnects(
+            &node,
+            tenant,
+            Some(id.clone()),
+            MAX_DISCONNECTS,
+        )),
     )
     .await;
     let mut problems = held.as_ref().err().into_iter().chain(stored.as_ref().err());
     let lookup_error = problems.find(|problem| problem.code != Code::NotFound);
     let lookup_error = lookup_error.map(|problem| problem.error.clone());
     let mut evidence = Evidence {
+        tenant,
         now: node.time_of_day(),
         held: held.ok().map(|Json(held)| held),
         stored: stored.ok().map(|Json(stored)| stored),
@@ -86,6 +108,7 @@ async fn diagnose_client(
         client: id.clone(),
         addresses: evidence.addresses.clone(),
     };
+    let query = query.in_tenant(tenant);
     let members = node.members.select(|_| true);
     let responses = node
         .members
@@ -126,29 +149,39 @@ fn active_bans(
     client: ClientId,
     evidence: &Evidence,
 ) -> Result<Vec<BanInfo>, Problem> {
+    let tenant = client.tenant();
     let mut subjects = vec![BanSubject::Client(client)];
-    subjects.extend(
-        evidence
-            .user()
-            .map(|user| BanSubject::User(user.to_owned())),
-    );
+    if let Some(user) = evidence.user() {
+        subjects.push(BanSubject::User(tenant.qualify(user).into_owned()));
+    }
     let now = node.cluster.clock().now();
     node.view(|view| {
         let mut bans = Vec::new();
+        let mut add = |subject: String, ban: &Ban, reason: &str| {
+            if !ban.has_expired(now) {
+                bans.push(BanInfo {
+                    subject,
+                    reason: reason.to_owned(),
+                    until: ban.until.map(|until| view.clock_offset().format(until)),
+                });
+            }
+        };
         for subject in &subjects {
-            bans.extend(view.ban(subject).map(|ban| (subject.to_string(), ban)));
+            if let Some(ban) = view.ban(subject) {
+                add(subject.to_string(), ban, &ban.reason);
+            }
         }
-        for address in &evidence.addresses {
-            let covering = view.bans_on_address(*address);
-            bans.extend(covering.map(|ban| (format!("address:{address}"), ban)));
+        for &address in &evidence.addresses {
+            let subject = format!("address:{address}");
+            for ban in view.own_bans_on_address(tenant, address) {
+                add(subject.clone(), ban, &ban.reason);
+            }
+            if !tenant.is_default() {
+                for ban in view.own_bans_on_address(TenantId::DEFAULT, address) {
+                    add(subject.clone(), ban, CLUSTER_BAN_REASON);
+                }
+            }
         }
-        bans.into_iter()
-            .filter(|(_, ban)| !ban.has_expired(now))
-            .map(|(subject, ban)| BanInfo {
-                subject,
-                reason: ban.reason.clone(),
-                until: ban.until.map(|until| view.clock_offset().format(until)),
-            })
-            .collect()
+        bans
     })
 }

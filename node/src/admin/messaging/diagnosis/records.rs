@@ -6,8 +6,9 @@ use std::time::UNIX_EPOCH;
 use quorate_admin::api::{Finding, FindingExample, Occurrences, Problem};
 use quorate_broker::{Incident, IncidentKind, RequestFailure};
 use quorate_model::access::{Method, Policy, Principal};
-use quorate_model::ids::Timestamp;
+use quorate_model::ids::{TenantId, Timestamp};
 use quorate_model::session::client_id::ClientId;
+use quorate_model::tenant;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -39,10 +40,11 @@ pub(super) enum Stage {
 /// Without `addresses`, the failed handshakes are the latest from any address.
 pub(in crate::admin) async fn local_records(
     node: &LocalNode,
+    tenant: TenantId,
     client: &str,
     addresses: &[IpAddr],
 ) -> Result<NodeRecords, Problem> {
-    let client = ClientId::new(client).map_err(Problem::usage)?;
+    let client = ClientId::in_tenant(tenant, client).map_err(Problem::usage)?;
     let mut records = NodeRecords {
         started: time_of(node.started_at),
         ..NodeRecords::default()
@@ -69,8 +71,11 @@ pub(in crate::admin) async fn local_records(
         records.failures.push((stage, finding));
     };
     let refusals = &broker.metrics().refusals;
-    for (cause, incident) in refusals.failed_handshakes(addresses) {
-        add(Stage::Handshake, catalog::refusal(cause), incident);
+    // These may be the devices of any tenant.
+    if tenant.is_default() {
+        for (cause, incident) in refusals.failed_handshakes(addresses) {
+            add(Stage::Handshake, catalog::refusal(cause), incident);
+        }
     }
     for (cause, incident) in refusals.refused_logins(&client) {
         add(Stage::Login, catalog::refusal(cause), incident);
@@ -119,11 +124,17 @@ fn with_incident(node: &LocalNode, mut finding: Finding, incident: Incident) -> 
     });
     for (topic, detail) in incident.examples.into_iter().rev() {
         finding.examples.push(FindingExample {
-            topic: (!topic.is_empty()).then_some(topic),
-            detail: (!detail.is_empty()).then_some(detail),
+            topic: example_text(&topic),
+            detail: example_text(&detail),
         });
     }
     finding
+}
+
+/// The prefix is not always first: in the filter of a shared subscription, it follows the group.
+fn example_text(recorded: &str) -> Option<String> {
+    let text = tenant::without_prefixes(recorded);
+    (!text.is_empty()).then(|| text.into_owned())
 }
 
 /// Uses this node's own clock, as do the connects and disconnects with which the time is compared.

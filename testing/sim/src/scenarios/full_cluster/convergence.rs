@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_core::{Core, CoreNode, Role};
-use quorate_model::ids::{NodeId, Timestamp};
+use quorate_model::ids::{NodeId, TenantId, Timestamp};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
@@ -118,21 +118,22 @@ pub fn sample_node(handle: &ClusterHandle) -> Option<Observation> {
     }
 }
 
-/// Collects the final cluster state from the first running core.
-pub fn final_state(machines: &[Arc<Machine>], client_count: u32) -> RunSummary {
+/// Collects a tenant's final state from the first running core.
+pub fn final_state(machines: &[Arc<Machine>], tenant: TenantId, client_count: u32) -> RunSummary {
     let Some((core, _)) = first_core(machines) else {
         return RunSummary::default();
     };
     let summary = core.read_stale(|state| RunSummary {
         cluster_time: state.time(),
-        routes: routes(state.view()),
+        routes: routes(state.view(), tenant),
         owned_clients: {
             let ids = (1..=client_count).map(client_id);
-            let is_owned =
-                |id: &String| ClientId::new(id.clone()).is_ok_and(|id| state.owner(&id).is_some());
+            let is_owned = |id: &String| {
+                ClientId::in_tenant(tenant, id).is_ok_and(|id| state.owner(&id).is_some())
+            };
             ids.filter(is_owned).collect()
         },
-        retained: retained_ids(state.view()),
+        retained: retained_ids(state.view(), tenant),
         ..RunSummary::default()
     });
     RunSummary {
@@ -169,7 +170,12 @@ pub(super) fn untrimmed_shards(machines: &[Arc<Machine>]) -> Vec<String> {
         return Vec::new();
     };
     let sessions = core.read_stale(|state| state.sessions_snapshot()).value;
-    let (readers, _) = sessions.search("", "", usize::MAX);
+    let tenants = core.read_stale(|state| state.view().policy().tenants().clone());
+    let ids = tenants.value.iter().map(|tenant| tenant.id);
+    let mut readers = Vec::new();
+    for tenant in ids.chain([TenantId::DEFAULT]) {
+        readers.extend(sessions.search(tenant, "", "", usize::MAX).0);
+    }
     let nodes = machines.iter().filter_map(|machine| machine.core_node());
     let replicas = nodes.flat_map(|node| node.shards());
     // Streams and dead letters keep their messages.
@@ -194,9 +200,12 @@ pub(super) fn untrimmed_shards(machines: &[Arc<Machine>]) -> Vec<String> {
     untrimmed.collect()
 }
 
-fn routes(view: &ClusterView) -> BTreeSet<Route> {
-    let routes = view.routes().map(|(node, filter, incarnation)| {
-        let filter = filter.as_str().to_owned();
+fn routes(view: &ClusterView, tenant: TenantId) -> BTreeSet<Route> {
+    let routes = view
+        .routes()
+        .filter(|(_, filter, _)| filter.tenant() == tenant);
+    let routes = routes.map(|(node, filter, incarnation)| {
+        let filter = filter.plain().into_owned();
         // A route to this pseudo ID marks a filter whose messages must go into the message log.
         if node == NodeId::LOG {
             return Route {
@@ -231,12 +240,12 @@ fn routes(view: &ClusterView) -> BTreeSet<Route> {
 }
 
 /// The message ID (the payload) retained for each topic.
-fn retained_ids(view: &ClusterView) -> BTreeMap<String, String> {
-    let all_topics = TopicFilter::new("#").unwrap_or_else(|error| panic!("{error}"));
+fn retained_ids(view: &ClusterView, tenant: TenantId) -> BTreeMap<String, String> {
+    let all_topics = TopicFilter::in_tenant(tenant, "#").unwrap_or_else(|error| panic!("{error}"));
     let mut retained = BTreeMap::new();
     view.for_each_retained(&all_topics, None, usize::MAX, |topic, entry| {
         let message_id = String::from_utf8_lossy(&entry.message.payload).into_owned();
-        retained.insert(topic.as_str().to_owned(), message_id);
+        retained.insert(topic.plain().to_owned(), message_id);
         true
     });
     retained

@@ -7,6 +7,7 @@
 //! - `client` speaks real MQTT to a broker over a Unix socket pair.
 //! - `connectors` runs the workers of sinks and sources against an in-memory server.
 //! - `operator` creates streams, queues and connectors, and restores a backup.
+//! - `tenants` puts the clients into a tenant, and their twins into another.
 //! - Clients and each core's `observer` report an `event` stream. `record` turns it into the same
 //!   kind of history as the fault-injection harness records, for the `invariants`.
 //! - `feed_lag` reuses the cluster to benchmark replication from cores to replicants.
@@ -30,6 +31,7 @@ pub mod puback_latency;
 pub mod record;
 pub mod run;
 pub mod settings;
+pub mod tenants;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 

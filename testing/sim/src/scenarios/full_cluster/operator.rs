@@ -5,6 +5,7 @@
 //! Requests need a node's runtime, so the run passes each as a *job* to the process of the first
 //! core, and steps the cluster until the job is done. No fault is active meanwhile.
 
+use crate::scenarios::full_cluster::tenants::{self, Side};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::num::NonZeroU8;
@@ -22,7 +23,7 @@ use quorate_checkers::objects::{
 use quorate_checkers::rng::Rng;
 use quorate_core::CoreNode;
 use quorate_model::cluster::shard_map::ResizeStep;
-use quorate_model::ids::{ObjectId, Offset};
+use quorate_model::ids::{ObjectId, Offset, TenantId};
 use quorate_model::message_log::Record;
 use quorate_model::message_log::objects::{ListRequest, ObjectRequest, ObjectResponse, Selection};
 use quorate_model::object::{
@@ -77,7 +78,9 @@ pub(super) fn restore_if_requested(process: &Arc<Process>) -> Result<(), String>
 }
 
 pub(super) fn serve_jobs(node: CoreNode, process: &Arc<Process>) {
-    if process.machine.id != MACHINE || process.world.plan.objects.is_empty() {
+    let plan = &process.world.plan;
+    let has_jobs = !plan.objects.is_empty() || plan.twin_tenant.is_some();
+    if process.machine.id != MACHINE || !has_jobs {
         return;
     }
     if process.world.plan.changes_partitions {
@@ -195,20 +198,34 @@ fn record(cluster: &Cluster, event: Event) {
 
 /// The caller must leave time for the objects to become visible.
 pub(super) fn create_objects(cluster: &mut Cluster) -> Option<()> {
+    let tenant = planned_tenant(cluster);
+    let twin_tenant = cluster.world.plan.twin_tenant;
+    if twin_tenant.is_some() {
+        run_job(cluster, "create the tenants", tenants::create)?;
+    }
     for object in cluster.world.plan.objects.clone() {
         record(cluster, Event::ObjectCreated(object.clone()));
-        run_job(cluster, "create an object", |node| {
-            create_planned(node, object)
-        })?;
+        // The connectors' server would take a twin's deliveries for those of the planned sink.
+        let twin_tenant = twin_tenant.filter(|_| !object.is_sink());
+        for tenant in twin_tenant.into_iter().chain([tenant]) {
+            let object = object.clone();
+            let job = move |node| create_planned(node, tenant, object);
+            run_job(cluster, "create an object", job)?;
+        }
     }
     if cluster.world.plan.has_connectors() {
-        run_job(cluster, "create the source", create_source)?;
+        let job = move |node| create_source(node, tenant);
+        run_job(cluster, "create the source", job)?;
     }
     Some(())
 }
 
-async fn create_planned(node: CoreNode, object: Object) -> Option<()> {
-    let topics = vec![TopicFilter::new(object.filter).ok()?];
+fn planned_tenant(cluster: &Cluster) -> TenantId {
+    Side::Planned.tenant(&cluster.world.plan)
+}
+
+async fn create_planned(node: CoreNode, tenant: TenantId, object: Object) -> Option<()> {
+    let topics = vec![TopicFilter::in_tenant(tenant, &object.filter).ok()?];
     let mut spec = match object.kind {
         Kind::Stream { max_bytes } => {
             let mut spec = ObjectSpec::new(ObjectKind::Stream, topics);
@@ -238,19 +255,19 @@ async fn create_planned(node: CoreNode, object: Object) -> Option<()> {
             objects::Overflow::Refuse => Overflow::Refuse,
         };
     }
-    create(&node, &object.name, spec).await
+    create(&node, tenant, &object.name, spec).await
 }
 
-async fn create_source(node: CoreNode) -> Option<()> {
-    let topics = vec![TopicFilter::new(connectors::SOURCE_TOPIC).ok()?];
+async fn create_source(node: CoreNode, tenant: TenantId) -> Option<()> {
+    let topics = vec![TopicFilter::in_tenant(tenant, connectors::SOURCE_TOPIC).ok()?];
     let queue = ObjectSpec::new(ObjectKind::Queue, topics);
-    create(&node, SOURCE_NAME, queue).await?;
+    create(&node, tenant, SOURCE_NAME, queue).await?;
     let source = connectors::spec(ObjectKind::Source, Vec::new())?;
-    create(&node, SOURCE_NAME, source).await
+    create(&node, tenant, SOURCE_NAME, source).await
 }
 
-async fn create(node: &CoreNode, name: &str, spec: ObjectSpec) -> Option<()> {
-    let name = ObjectName::new(name).ok()?;
+async fn create(node: &CoreNode, tenant: TenantId, name: &str, spec: ObjectSpec) -> Option<()> {
+    let name = ObjectName::in_tenant(tenant, name).ok()?;
     let command = Command::Catalog(Box::new(CatalogCommand::Create {
         name,
         spec,
@@ -295,9 +312,10 @@ async fn back_up(node: CoreNode) -> Option<Vec<u8>> {
 pub(super) fn are_sinks_empty(cluster: &mut Cluster) -> Option<bool> {
     let mut sinks = cluster.world.plan.objects.clone();
     sinks.retain(Object::is_sink);
-    run_job(cluster, "list the sinks", |node| async move {
+    let tenant = planned_tenant(cluster);
+    run_job(cluster, "list the sinks", move |node| async move {
         for sink in sinks {
-            let id = find(&node, ObjectKind::Sink, &sink.name)?;
+            let id = find(&node, tenant, ObjectKind::Sink, &sink.name)?;
             if !list(&node, id, Selection::Waiting).await?.is_empty() {
                 return Some(false);
             }
@@ -314,7 +332,8 @@ pub(super) fn dump_queues(cluster: &mut Cluster) -> Option<()> {
             Kind::Queue { .. } => ObjectKind::Queue,
             Kind::Sink { .. } => ObjectKind::Sink,
         };
-        let job = move |node| dump(node, kind, object.name);
+        let tenant = planned_tenant(cluster);
+        let job = move |node| dump(node, tenant, kind, object.name);
         let dump = run_job(cluster, "list a queue or sink", job)?;
         record(cluster, Event::QueueDump(dump));
     }
@@ -325,7 +344,8 @@ pub(super) fn dump_queues(cluster: &mut Cluster) -> Option<()> {
 pub(super) fn dump_source(cluster: &mut Cluster) -> Option<()> {
     if cluster.world.plan.has_connectors() {
         let count = cluster.world.state.source_records.load(Ordering::Relaxed);
-        let job = move |node| await_records(node, count);
+        let tenant = planned_tenant(cluster);
+        let job = move |node| await_records(node, tenant, count);
         let event = run_job(cluster, "list the source's records", job)?;
         cluster
             .world
@@ -334,8 +354,8 @@ pub(super) fn dump_source(cluster: &mut Cluster) -> Option<()> {
     Some(())
 }
 
-async fn await_records(node: CoreNode, count: u64) -> Option<SourceEvent> {
-    let id = find(&node, ObjectKind::Queue, SOURCE_NAME)?;
+async fn await_records(node: CoreNode, tenant: TenantId, count: u64) -> Option<SourceEvent> {
+    let id = find(&node, tenant, ObjectKind::Queue, SOURCE_NAME)?;
     let offered: BTreeSet<String> = (0..count).map(|record| record.to_string()).collect();
     let deadline = Instant::now() + DRAIN_TIMEOUT;
     loop {
@@ -347,8 +367,8 @@ async fn await_records(node: CoreNode, count: u64) -> Option<SourceEvent> {
     }
 }
 
-fn find(node: &CoreNode, kind: ObjectKind, name: &str) -> Option<ObjectId> {
-    let name = ObjectName::new(name).ok()?;
+fn find(node: &CoreNode, tenant: TenantId, kind: ObjectKind, name: &str) -> Option<ObjectId> {
+    let name = ObjectName::in_tenant(tenant, name).ok()?;
     let found = node.core()?.read_stale(|state| {
         let object = state.view().catalog().find(kind, &name);
         object.map(|object| object.id)
@@ -356,8 +376,13 @@ fn find(node: &CoreNode, kind: ObjectKind, name: &str) -> Option<ObjectId> {
     found.value
 }
 
-async fn dump(node: CoreNode, kind: ObjectKind, queue: String) -> Option<QueueDump> {
-    let id = find(&node, kind, &queue)?;
+async fn dump(
+    node: CoreNode,
+    tenant: TenantId,
+    kind: ObjectKind,
+    queue: String,
+) -> Option<QueueDump> {
+    let id = find(&node, tenant, kind, &queue)?;
     let deadline = Instant::now() + DRAIN_TIMEOUT;
     for object in [ObjectId::DELAYED, id] {
         while Instant::now() < deadline

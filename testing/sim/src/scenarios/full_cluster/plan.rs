@@ -5,6 +5,7 @@
 //! subscription, `w/` wills, `b/` the messages that make a shard busy, and `h/` the flood of a backlog plan.
 //! Each stream, queue or sink captures the topics under its name, and delayed messages go to `d/`.
 
+use quorate_model::ids::TenantId;
 use std::fmt;
 use std::time::Duration;
 
@@ -73,6 +74,8 @@ pub struct FullClusterPlan {
     pub resizes: Vec<Resize>,
     /// Whether an operator keeps changing the number of partitions of the queues and sinks.
     pub changes_partitions: bool,
+    /// If set, the clients and objects are in a tenant, and each has a twin in this other one.
+    pub twin_tenant: Option<TenantId>,
     /// The value of `sessions.log_replicas`.
     pub shard_replicas: Option<u8>,
     /// Whether the machines are in three zones, in turn. Each fault must then hit only one zone.
@@ -252,6 +255,20 @@ impl FullClusterPlan {
         };
         plan.changes_partitions = true;
         plan.plan_resizes(1);
+        plan
+    }
+
+    /// The seed's usual plan, or one for objects, in a tenant. The twins are in another one, or in
+    /// the default tenant.
+    pub fn tenants(seed: u64) -> Self {
+        let mut plan = match seed % 5 {
+            0 => Self::stream(seed / 5),
+            1 => Self::queue(seed / 5),
+            2 => Self::connectors(seed / 5),
+            _ => Self::new(seed),
+        };
+        let twin_tenant = if seed.is_multiple_of(2) { 0 } else { 2 };
+        plan.twin_tenant = Some(TenantId::new(twin_tenant));
         plan
     }
 
@@ -498,6 +515,7 @@ impl FullClusterPlan {
             shards: 1,
             resizes: Vec::new(),
             changes_partitions: false,
+            twin_tenant: None,
             shard_replicas: Some(3),
             has_zones: false,
             has_bit_rot: false,
@@ -1007,6 +1025,9 @@ impl fmt::Display for FullClusterPlan {
         )?;
         if let Some(bytes) = self.max_log_bytes {
             writeln!(formatter, "  variation: message log of {bytes} bytes")?;
+        }
+        if let Some(tenant) = self.twin_tenant {
+            writeln!(formatter, "  in tenant 1, with twins in tenant {tenant}")?;
         }
         if let Some(core) = self.leaving_core {
             writeln!(formatter, "  core {core} leaves")?;

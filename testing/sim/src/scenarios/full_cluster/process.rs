@@ -145,7 +145,7 @@ async fn run_broker(
 /// Accepts pending connections and runs one turn of each reactor, starting with a random one.
 fn step_broker(process: &Process, broker: &mut SteppedBroker) -> io::Result<()> {
     while let Some(incoming) = process.machine.accept() {
-        broker.accept(incoming.stream, incoming.user)?;
+        broker.accept(incoming.listener, incoming.stream, incoming.user)?;
     }
     let count = broker.reactor_count();
     let first = process.context.with_rng(|rng| rng.below(count as u64)) as usize;

@@ -4,6 +4,7 @@
 //! Once the cluster has settled (all nodes and clients are healthy and idle), it publishes a final
 //! round of messages and reads back the retained messages.
 
+use crate::scenarios::full_cluster::tenants::Side;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -69,6 +70,7 @@ pub struct Cluster {
     /// IDs start at 1, cores first.
     pub machines: Vec<Arc<Machine>>,
     clients: Vec<Client>,
+    twins: Vec<Client>,
     /// What the clients do at each step; `None` before they start.
     stage: Option<Stage>,
     /// When the clients that read back the retained messages were added.
@@ -113,8 +115,13 @@ impl Cluster {
         }
         let clients = plan.clients.iter().cloned();
         let clients = clients.map(|client| Client::new(client, Arc::clone(&world), &machines));
+        let twins = plan.clients.iter().filter(|_| plan.twin_tenant.is_some());
+        let twins = twins.map(|client| {
+            Client::on_side(Side::Twin, client.clone(), Arc::clone(&world), &machines)
+        });
         Self {
             clients: clients.collect(),
+            twins: twins.collect(),
             world,
             driver,
             machines,
@@ -232,7 +239,11 @@ impl Cluster {
             session_expiries: expiries.collect(),
             retained_check_at: self.retained_check_at,
             true_time: Timestamp::new((START_TIME + self.elapsed()).as_millis() as u64),
-            ..convergence::final_state(&self.machines, self.next_client_id() - 1)
+            ..convergence::final_state(
+                &self.machines,
+                Side::Planned.tenant(plan),
+                self.next_client_id() - 1,
+            )
         };
         summary.history.promotions =
             std::mem::take(&mut lock(&self.world.oracle).record.promotions);
@@ -336,7 +347,8 @@ impl Cluster {
         let mut members = self.machines.clone();
         members.retain(|machine| Some(machine.id) != self.world.plan.leaving_core);
         let mut problems = convergence::pending_problems(&members);
-        let clients = self.clients.iter().filter(|client| !client.is_settled());
+        let clients = self.clients.iter().chain(&self.twins);
+        let clients = clients.filter(|client| !client.is_settled());
         problems.extend(clients.map(Client::describe));
         let damaged = members
             .iter()
@@ -398,7 +410,7 @@ impl Stepper for Cluster {
             }
         }
         if let Some(stage) = self.stage {
-            for client in &mut self.clients {
+            for client in self.clients.iter_mut().chain(&mut self.twins) {
                 client.step(self.driver.now_ms(), stage);
             }
         }

@@ -1,6 +1,7 @@
 //! Configuration of the cores, replicants and brokers of the full-cluster scenario. Every limit and
 //! timeout has its default value, unless the plan says otherwise.
 
+use quorate_model::access::TenantName;
 use std::num::NonZeroU16;
 use std::sync::{Arc, LazyLock};
 
@@ -18,7 +19,7 @@ use crate::cluster::environment::environment;
 use crate::cluster::machine::initial_endpoint;
 use crate::cluster::process::transport;
 use crate::engine::runtime::NodeContext;
-use crate::scenarios::full_cluster::Process;
+use crate::scenarios::full_cluster::{Process, tenants};
 
 const CLUSTER_NAME: &str = "mesh";
 /// The purge step of a shard in a small message log. The default is larger than such a log.
@@ -93,8 +94,16 @@ pub fn broker(process: &Process) -> BrokerConfig {
     let mut listener = Listener::default();
     listener.common.authenticators = vec![AuthMethod::Certificate, AuthMethod::Password];
     listener.common.allow_anonymous = Some(true);
+    let mut listeners = vec![listener.clone()];
+    if process.world.plan.twin_tenant.is_some() {
+        for name in tenants::NAMES {
+            let mut listener = listener.clone();
+            listener.common.tenant = TenantName::new(name).ok();
+            listeners.push(listener);
+        }
+    }
     let mut config = BrokerConfig {
-        listeners: vec![listener],
+        listeners,
         hash_seed: NodeContext::current().with_rng(Rng::next_u64),
         timing: process.world.plan.timing,
         ..BrokerConfig::default()

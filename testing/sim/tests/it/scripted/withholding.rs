@@ -2,6 +2,7 @@
 
 use quorate_model::access::command::{AccessCommand, Edit};
 use quorate_model::access::{Action, Permission};
+use quorate_model::ids::TenantId;
 use quorate_model::retained::QoS;
 use quorate_model::state::command::Command;
 use quorate_mqtt::packet::Packet;
@@ -13,7 +14,7 @@ use crate::script::{Script, cluster, run};
 fn remove_denial(sim: &Script) {
     let mut id = None;
     sim.node(1).view(|view| {
-        for stored in view.policy().rules() {
+        for stored in view.policy().rules_of(TenantId::DEFAULT) {
             if stored.rule.permission == Permission::Deny {
                 id = Some(stored.id);
             }

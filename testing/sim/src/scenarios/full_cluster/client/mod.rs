@@ -9,6 +9,7 @@ pub(super) mod payload;
 mod session;
 mod socket;
 
+use crate::scenarios::full_cluster::tenants::Side;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -64,6 +65,7 @@ enum CloseReason {
 pub struct Client {
     /// What this client does. `plan.machine` is where it connects next, and changes during the run.
     plan: ClientPlan,
+    side: Side,
     world: Arc<World>,
     /// The machines that run a broker.
     machines: Vec<Arc<Machine>>,
@@ -104,12 +106,25 @@ struct Connection {
 
 impl Client {
     pub fn new(plan: ClientPlan, world: Arc<World>, machines: &[Arc<Machine>]) -> Self {
+        Self::on_side(Side::Planned, plan, world, machines)
+    }
+
+    pub(super) fn on_side(
+        side: Side,
+        plan: ClientPlan,
+        world: Arc<World>,
+        machines: &[Arc<Machine>],
+    ) -> Self {
         let brokers = machines
             .iter()
             .filter(|machine| machine.roles.is_replicant());
-        let mut rng = Rng::derive(world.plan.seed, &[202, u64::from(plan.id)]);
+        let mut rng = Rng::derive(
+            world.plan.seed,
+            &[202, u64::from(side.first_id() + plan.id)],
+        );
         Self {
-            last_id: plan.id * IDS_PER_CLIENT,
+            side,
+            last_id: side.first_id() + plan.id * IDS_PER_CLIENT,
             last_filter_operation: u64::from(plan.id) << 32,
             filter_operations: BTreeMap::new(),
             next_connect_ms: rng.below(200),
@@ -194,9 +209,15 @@ impl Client {
     }
 
     fn record(&self, event: Event) {
+        self.side.check(&event, &self.world);
         let client = self.plan.id;
-        self.world
-            .observe(NO_MACHINE, Observation::Client { client, event });
+        self.observe(Observation::Client { client, event });
+    }
+
+    fn observe(&self, observation: Observation) {
+        if self.side == Side::Planned {
+            self.world.observe(NO_MACHINE, observation);
+        }
     }
 
     fn invoke(&self, operation: u64, action: Action) {
@@ -229,7 +250,7 @@ impl Client {
             CloseReason::Abrupt => self.invoke(connection.into(), Action::Abort { connection }),
             CloseReason::ByBroker(reason) => {
                 let closed = Observation::ClosedByBroker { connection, reason };
-                self.world.observe(NO_MACHINE, closed);
+                self.observe(closed);
             }
         }
     }
@@ -243,7 +264,8 @@ impl Client {
         let Some(machine) = machines.find(|machine| machine.id == preferred).cloned() else {
             return;
         };
-        let Some(stream) = machine.connect(self.plan.user) else {
+        let listener = self.side.tenant(&self.world.plan).get() as u16;
+        let Some(stream) = machine.connect(listener, self.plan.user) else {
             return self.pick_random_machine();
         };
         let connection_id = self.next_id();
@@ -356,7 +378,7 @@ impl Client {
                         connection: connection.id,
                         packet_type,
                     };
-                    self.world.observe(NO_MACHINE, served);
+                    self.observe(served);
                 }
             }
             if is_open {

@@ -64,7 +64,7 @@ pub(crate) async fn edit_sinks(node: CoreNode, process: Arc<Process>) {
             ("sink relocations", relocate(&node, sink, &placement).await)
         } else {
             // Both match every message, but the worker and the routes see a change of topics.
-            let filter = format!("{}/{}", sink.name, rng.pick(&["#", "+"]));
+            let filter = format!("{}/{}", sink.name.plain(), rng.pick(&["#", "+"]));
             ("sink edits", edit(&node, &process, sink, filter).await)
         };
         lock(&world.oracle)
@@ -82,7 +82,7 @@ async fn edit(node: &CoreNode, process: &Process, sink: &Object, filter: String)
         .fetch_add(1, Ordering::Relaxed)
         + 1;
     let mut spec = sink.spec.clone();
-    spec.topics = vec![TopicFilter::new(filter).ok()?];
+    spec.topics = vec![TopicFilter::in_tenant(sink.name.tenant(), &filter).ok()?];
     set_rule(&mut spec, rule)?;
     process.observe(Observation::Rule(RuleEvent::Requested { rule }));
     let catalog = node
@@ -109,7 +109,7 @@ async fn edit(node: &CoreNode, process: &Process, sink: &Object, filter: String)
         secrets,
     };
     propose(node, update).await?;
-    let sink = sink.name.to_string();
+    let sink = sink.name.plain().to_owned();
     process.observe(Observation::Rule(RuleEvent::Committed { sink, rule }));
     Some(())
 }

@@ -96,7 +96,7 @@ fn filter(principal: &str, client_id: &str, reason: &str) -> MessageFilter {
         principal: wanted(principal),
         client_id: wanted(client_id),
         reason: wanted(reason),
-        omits_events: false,
+        ..MessageFilter::default()
     }
 }
 

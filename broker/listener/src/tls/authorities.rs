@@ -1,0 +1,235 @@
+//! Finds the CAs that vouch for a client's certificate. A CA is identified by the hash of its
+//! public key, because any CA can give another any name.
+//!
+//! rustls does not report the path that it has verified, so the chain is verified a second time.
+//! The broker asks for that only in a cluster with tenants.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ring::digest::{SHA256, digest};
+use rustls::RootCertStore;
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
+use webpki::{EndEntityCert, KeyUsage, spki_for_anchor};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::parse_x509_certificate;
+
+use super::x509_v1::{V1Certificate, has_signed};
+
+/// The SHA-256 hash of a SubjectPublicKeyInfo in DER.
+type KeyHash = [u8; 32];
+
+/// The key hash of each CA certificate in `pem`, in order and without repetitions.
+pub fn authority_key_hashes(pem: &str) -> Result<Vec<[u8; 32]>, String> {
+    let mut hashes = Vec::new();
+    for der in CertificateDer::pem_slice_iter(pem.as_bytes()) {
+        let der = der.map_err(|error| format!("invalid PEM: {error}"))?;
+        let parsed = parse_x509_certificate(&der);
+        let (_, ca) = parsed.map_err(|error| format!("invalid certificate: {error}"))?;
+        // A root of X.509 version 1 cannot say that it is a CA.
+        if !ca.is_ca() && !is_self_issued(&ca) {
+            return Err(format!("`{}` is not a CA certificate", ca.subject()));
+        }
+        let hash = key_hash(ca.public_key().raw);
+        if !hashes.contains(&hash) {
+            hashes.push(hash);
+        }
+    }
+    if hashes.is_empty() {
+        return Err("no certificate in PEM format".to_owned());
+    }
+    Ok(hashes)
+}
+
+/// The CAs in a listener's `client_ca`.
+#[derive(Debug)]
+pub(super) struct Authorities {
+    pub(super) roots: Arc<RootCertStore>,
+    /// For each CA that another in the file has signed, that other one. A verified path ends at the
+    /// first CA that is in the file, which must not hide those above it.
+    parents: BTreeMap<KeyHash, KeyHash>,
+    pub(super) algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Authorities {
+    pub(super) fn new(
+        cas: &[CertificateDer<'_>],
+        algorithms: WebPkiSupportedAlgorithms,
+    ) -> Result<Self, rustls::Error> {
+        let mut roots = RootCertStore::empty();
+        for ca in cas {
+            roots.add(ca.clone())?;
+        }
+        Ok(Self {
+            roots: Arc::new(roots),
+            parents: find_parents(cas, &algorithms),
+            algorithms,
+        })
+    }
+
+    /// The CAs above the first certificate of `chain`, from the root down. `None` if it is invalid.
+    pub(super) fn above(
+        &self,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Option<Vec<KeyHash>> {
+        let mut path = self.verified_path(chain, now)?;
+        // CAs that have signed each other form a cycle.
+        while let Some(parent) = self.parents.get(path.last()?)
+            && !path.contains(parent)
+        {
+            path.push(*parent);
+        }
+        path.reverse();
+        Some(path)
+    }
+
+    /// From the certificate's issuer up to the trust anchor.
+    fn verified_path(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Option<Vec<KeyHash>> {
+        let (end_entity, intermediates) = chain.split_first()?;
+        if let Some(certificate) = V1Certificate::parse(end_entity) {
+            let issuer = certificate.verify(&self.roots, &self.algorithms, now);
+            return Some(vec![key_hash(&issuer.ok()?)]);
+        }
+        let certificate = EndEntityCert::try_from(end_entity).ok()?;
+        let verified = certificate.verify_for_usage(
+            self.algorithms.all,
+            &self.roots.roots,
+            intermediates,
+            now,
+            KeyUsage::client_auth(),
+            None,
+            None,
+        );
+        let verified = verified.ok()?;
+        let mut path = Vec::new();
+        for ca in verified.intermediate_certificates() {
+            path.push(key_hash(&ca.subject_public_key_info()));
+        }
+        path.push(key_hash(&spki_for_anchor(verified.anchor())));
+        Some(path)
+    }
+}
+
+fn find_parents(
+    cas: &[CertificateDer<'_>],
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> BTreeMap<KeyHash, KeyHash> {
+    let parsed = cas
+        .iter()
+        .filter_map(|der| parse_x509_certificate(der).ok());
+    let cas: Vec<X509Certificate<'_>> = parsed.map(|(_, ca)| ca).collect();
+    let mut keys_by_name = BTreeMap::<&[u8], Vec<&[u8]>>::new();
+    for ca in &cas {
+        let keys = keys_by_name.entry(ca.subject().as_raw()).or_default();
+        keys.push(ca.public_key().raw);
+    }
+    let mut parents = BTreeMap::new();
+    for ca in cas.iter().filter(|ca| !is_self_issued(ca)) {
+        let message: &[u8] = ca.tbs_certificate.as_ref();
+        let signature: &[u8] = &ca.signature_value.data;
+        let candidates = keys_by_name.get(ca.issuer().as_raw());
+        for key in candidates.into_iter().flatten() {
+            let key = SubjectPublicKeyInfoDer::from(*key);
+            if has_signed(&key, algorithms.all, message, signature) {
+                parents.insert(key_hash(ca.public_key().raw), key_hash(&key));
+            }
+        }
+    }
+    // Any CA can sign the key of a root, which must not make it that root's parent.
+    for root in cas.iter().filter(|ca| is_self_issued(ca)) {
+        parents.remove(&key_hash(root.public_key().raw));
+    }
+    parents
+}
+
+fn is_self_issued(certificate: &X509Certificate<'_>) -> bool {
+    certificate.issuer().as_raw() == certificate.subject().as_raw()
+}
+
+fn key_hash(key: &[u8]) -> KeyHash {
+    let mut hash = [0; 32];
+    hash.copy_from_slice(digest(&SHA256, key).as_ref());
+    hash
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+
+    use super::*;
+
+    struct Ca {
+        certificate: Certificate,
+        issuer: Issuer<'static, KeyPair>,
+    }
+
+    impl Ca {
+        fn new(name: &str, parent: Option<&Self>) -> Self {
+            let key = KeyPair::generate().unwrap();
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, name);
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            let certificate = match parent {
+                Some(parent) => params.signed_by(&key, &parent.issuer),
+                None => params.self_signed(&key),
+            };
+            Self {
+                certificate: certificate.unwrap(),
+                issuer: Issuer::new(params, key),
+            }
+        }
+
+        fn issue(&self) -> Certificate {
+            let key = KeyPair::generate().unwrap();
+            let params = CertificateParams::default();
+            params.signed_by(&key, &self.issuer).unwrap()
+        }
+
+        fn hash(&self) -> KeyHash {
+            authority_key_hashes(&self.certificate.pem()).unwrap()[0]
+        }
+    }
+
+    fn above(trusted: &[&Ca], issuer: &Ca, presented: &[&Ca]) -> Option<Vec<KeyHash>> {
+        let der = |ca: &&Ca| ca.certificate.der().clone();
+        let algorithms = quorate_outbound::provider().signature_verification_algorithms;
+        let trusted = Vec::from_iter(trusted.iter().map(der));
+        let mut chain = vec![issuer.issue().der().clone()];
+        chain.extend(presented.iter().map(der));
+        let authorities = Authorities::new(&trusted, algorithms).unwrap();
+        authorities.above(&chain, UnixTime::now())
+    }
+
+    #[test]
+    fn path_starts_at_the_root_even_if_the_intermediate_is_trusted_too() {
+        let root = Ca::new("root", None);
+        let middle = Ca::new("middle", Some(&root));
+        let expected = Some(vec![root.hash(), middle.hash()]);
+        assert_eq!(above(&[&root], &middle, &[&middle]), expected);
+        assert_eq!(above(&[&root, &middle], &middle, &[]), expected);
+        assert_eq!(above(&[&root], &middle, &[]), None);
+    }
+
+    #[test]
+    fn neither_a_name_nor_a_presented_certificate_claims_a_ca() {
+        let victim = Ca::new("ca", None);
+        let namesake = Ca::new("ca", None);
+        let path = above(&[&victim, &namesake], &namesake, &[&victim]);
+        assert_eq!(path, Some(vec![namesake.hash()]));
+        let middle = Ca::new("middle", Some(&namesake));
+        let path = above(&[&middle, &victim], &middle, &[&victim]);
+        assert_eq!(path, Some(vec![middle.hash()]));
+    }
+
+    #[test]
+    fn only_ca_certificates_have_key_hashes() {
+        let ca = Ca::new("ca", None);
+        let twice = ca.certificate.pem().repeat(2);
+        assert_eq!(authority_key_hashes(&twice), Ok(vec![ca.hash()]));
+        assert!(authority_key_hashes(&ca.issue().pem()).is_err());
+        assert!(authority_key_hashes("").is_err());
+    }
+}

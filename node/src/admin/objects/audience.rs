@@ -1,0 +1,96 @@
+//! Which objects a caller sees, and how it names the publishers of their messages.
+
+use quorate_admin::api::{MessageSelector, Problem};
+use quorate_model::access::Tenants;
+use quorate_model::ids::TenantId;
+use quorate_model::message_log::objects::MessageFilter;
+use quorate_model::object::Object;
+use quorate_model::tenant;
+
+use crate::admin::local_node::LocalNode;
+use crate::admin::scope::Scope;
+
+/// A sink over all tenants holds their messages, so only the cluster's operator may know of it.
+pub(super) fn is_visible(object: &Object, scope: Scope) -> bool {
+    let is_hidden = scope.is_confined && object.spec.spans_tenants();
+    object.name.tenant() == scope.tenant && !is_hidden
+}
+
+pub(super) fn local_tenants(node: &LocalNode) -> Result<Tenants, Problem> {
+    node.view(|view| view.policy().tenants().clone())
+}
+
+/// Whose messages an operation is about.
+pub(super) enum Audience {
+    Tenant(TenantId),
+    /// A publisher outside the default tenant is selected as `TENANT:NAME`.
+    AllTenants(Tenants),
+}
+
+impl Audience {
+    pub(super) fn of(node: &LocalNode, object: &Object) -> Result<Self, Problem> {
+        if object.spec.spans_tenants() {
+            return local_tenants(node).map(Self::AllTenants);
+        }
+        Ok(Self::Tenant(object.name.tenant()))
+    }
+
+    pub(super) fn filter(&self, selector: MessageSelector) -> Result<MessageFilter, Problem> {
+        let stored = |name: Option<String>| name.map(|name| self.stored_name(&name)).transpose();
+        Ok(MessageFilter {
+            principal: stored(selector.user)?,
+            client_id: stored(selector.client)?,
+            reason: selector.reason,
+            ..MessageFilter::default()
+        })
+    }
+
+    fn stored_name(&self, given: &str) -> Result<String, Problem> {
+        let (owner, name) = match self {
+            Self::Tenant(owner) => (*owner, given),
+            Self::AllTenants(tenants) => tenants.split_login(given),
+        };
+        if tenant::is_qualified(name) {
+            return Err(Problem::usage("no user or client can have that name"));
+        }
+        Ok(owner.qualify(name).into_owned())
+    }
+
+    /// Whether a message on the stored `topic` may be shown.
+    pub(super) fn includes(&self, topic: &str) -> bool {
+        match self {
+            Self::Tenant(owner) => owner.owns(topic),
+            Self::AllTenants(_) => true,
+        }
+    }
+
+    /// The name of the tenant of the stored `topic`, unless that goes without saying.
+    pub(super) fn tenant_name(&self, topic: &str) -> Option<String> {
+        let Self::AllTenants(tenants) = self else {
+            return None;
+        };
+        let name = tenants.name_of(TenantId::of(topic));
+        Some(name.unwrap_or("(deleted)").to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn principal(owner: TenantId, user: &str) -> Result<Option<String>, Problem> {
+        let selector = MessageSelector {
+            user: Some(user.to_owned()),
+            ..MessageSelector::default()
+        };
+        Ok(Audience::Tenant(owner).filter(selector)?.principal)
+    }
+
+    #[test]
+    fn selector_cannot_name_a_user_of_another_tenant() {
+        let acme = TenantId::new(1);
+        let stored = acme.qualify("fleet");
+        assert_eq!(principal(acme, "fleet").unwrap().unwrap(), stored);
+        assert!(principal(TenantId::DEFAULT, &stored).is_err());
+    }
+}

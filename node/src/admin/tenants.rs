@@ -1,0 +1,412 @@
+//! Tenants: `/api/v1/tenants`. `tenant_deletion` finishes what a delete request begins.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use quorate_admin::api::{
+    Code, DiscardOptions, Problem, QuotaSetting, TenantInfo, TenantLimits, TenantPage, TenantParam,
+    TenantRequest, TenantStatus,
+};
+use quorate_admin::{JsonBody, PageRequest, PathParam};
+use quorate_conf::ByteSize;
+use quorate_model::access::command::Edit;
+use quorate_model::access::{Cidr, Tenant, TenantEdit, TenantName, TenantSettings, TenantState};
+use quorate_model::ids::TenantId;
+use quorate_model::text::contains_ignore_case;
+use utoipa_axum::routes;
+
+use super::access::{apply, current_policy, require_finalized};
+use super::caller::Caller;
+use super::discard;
+use super::local_node::{HandlerState, LocalNode, Router};
+use super::scope::{Scope, unknown_tenant};
+use super::search::Search;
+use super::tenant_usage::usage;
+
+const OFF: &str = "off";
+
+pub(super) fn router() -> Router {
+    Router::new()
+        .routes(routes!(create_tenant, list_tenants))
+        .routes(routes!(get_tenant, update_tenant, delete_tenant))
+}
+
+/// Create a tenant.
+#[utoipa::path(
+    post,
+    path = "/api/v1/tenants",
+    tag = "tenants",
+    request_body = TenantRequest,
+    responses((status = CREATED, body = TenantInfo), Problem)
+)]
+async fn create_tenant(
+    State(node): HandlerState,
+    caller: Caller,
+    JsonBody(request): JsonBody<TenantRequest>,
+) -> Result<(StatusCode, Json<TenantInfo>), Problem> {
+    let name = request.name.as_deref().unwrap_or_default();
+    let valid_name = TenantName::new(name).map_err(Problem::usage)?;
+    if request.suspended == Some(true) {
+        return Err(Problem::usage("a new tenant cannot be suspended"));
+    }
+    let settings = updated(TenantSettings::default(), &request)?;
+    require_finalized(&node, "tenants cannot be created").await?;
+    let target = audit_target(name, &TenantSettings::default(), &settings);
+    let edit = TenantEdit::Create {
+        name: valid_name,
+        settings,
+    };
+    commit(&node, &caller, "tenant.create", target, edit).await?;
+    Ok((StatusCode::CREATED, Json(local_info(&node, name)?)))
+}
+
+/// List the tenants with their usage, sorted by name.
+#[utoipa::path(
+    get,
+    path = "/api/v1/tenants",
+    tag = "tenants",
+    params(Search, PageRequest),
+    responses((status = OK, body = TenantPage), Problem)
+)]
+async fn list_tenants(
+    State(node): HandlerState,
+    Search { search }: Search,
+    page: PageRequest,
+) -> Result<Json<TenantPage>, Problem> {
+    let all = node.view(|view| view.policy().tenants().clone())?;
+    let is_match = |tenant: &&Tenant| contains_ignore_case(tenant.name.as_str(), &search);
+    let rows = all.starting_at(page.from.as_deref().unwrap_or_default());
+    let rows = rows.filter(is_match).take(page.limit as usize + 1);
+    let mut tenants = Vec::from_iter(rows.map(info));
+    let next = page.truncate(&mut tenants, |tenant| tenant.name.clone());
+    let total = if search.is_empty() {
+        all.len()
+    } else {
+        all.iter().filter(is_match).count()
+    };
+    let mut found = TenantPage {
+        tenants,
+        total: total as u64,
+        next,
+    };
+    add_usage(&node, &mut found.tenants).await;
+    Ok(Json(found))
+}
+
+/// Get a tenant with its quotas and usage. A key that is confined to a tenant can get its own.
+#[utoipa::path(
+    get,
+    path = "/api/v1/tenants/{name}",
+    tag = "tenants",
+    params(("name" = String, Path, description = "Tenant name"), TenantParam),
+    responses((status = OK, body = TenantInfo), Problem)
+)]
+async fn get_tenant(
+    State(node): HandlerState,
+    scope: Scope,
+    PathParam(name): PathParam<String>,
+) -> Result<Json<TenantInfo>, Problem> {
+    let id = node.view(|view| view.policy().tenants().id_of(&name))?;
+    if !scope.tenant.is_default() && id != Some(scope.tenant) {
+        let error = "within a tenant, no other can be shown";
+        return Err(Problem::new(Code::NotAllowed, error));
+    }
+    let mut found = local_info(&node, &name)?;
+    add_usage(&node, std::slice::from_mut(&mut found)).await;
+    Ok(Json(found))
+}
+
+/// Change a tenant's settings, or suspend or resume it.
+#[utoipa::path(
+    patch,
+    path = "/api/v1/tenants/{name}",
+    tag = "tenants",
+    params(("name" = String, Path, description = "Tenant name")),
+    request_body = TenantRequest,
+    responses((status = OK, body = TenantInfo), Problem)
+)]
+async fn update_tenant(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    JsonBody(request): JsonBody<TenantRequest>,
+) -> Result<Json<TenantInfo>, Problem> {
+    if request.name.as_ref().is_some_and(|new| *new != name) {
+        return Err(Problem::usage("a tenant cannot be renamed"));
+    }
+    let tenant = current(&node, &name).await?;
+    let id = tenant.id;
+    let settings = updated(tenant.settings.clone(), &request)?;
+    if settings != tenant.settings {
+        let target = audit_target(&name, &tenant.settings, &settings);
+        let edit = TenantEdit::Update {
+            id,
+            expected: tenant.settings,
+            settings,
+        };
+        commit(&node, &caller, "tenant.update", target, edit).await?;
+    }
+    if let Some(is_suspended) = request.suspended {
+        let (action, state) = if is_suspended {
+            ("tenant.suspend", TenantState::Suspended)
+        } else {
+            ("tenant.resume", TenantState::Active)
+        };
+        let edit = TenantEdit::SetState { id, state };
+        commit(&node, &caller, action, name.clone(), edit).await?;
+    }
+    Ok(Json(local_info(&node, &name)?))
+}
+
+/// Delete a tenant with all that it has. Needs `force=true`.
+///
+/// The cluster removes the tenant's data in the background. It has finished when the tenant is no
+/// longer found.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/tenants/{name}",
+    tag = "tenants",
+    params(("name" = String, Path, description = "Tenant name"), DiscardOptions),
+    responses((status = ACCEPTED, body = TenantInfo), Problem)
+)]
+async fn delete_tenant(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+) -> Result<(StatusCode, Json<TenantInfo>), Problem> {
+    let tenant = current(&node, &name).await?;
+    let mut found = info(&tenant);
+    if tenant.state != TenantState::Deleting {
+        if !caller.may_discard {
+            add_usage(&node, std::slice::from_mut(&mut found)).await;
+            return Err(discard::refusal(describe_loss(&found), None));
+        }
+        let edit = TenantEdit::SetState {
+            id: tenant.id,
+            state: TenantState::Deleting,
+        };
+        commit(&node, &caller, "tenant.delete", name, edit).await?;
+    }
+    found.state = TenantStatus::Deleting;
+    Ok((StatusCode::ACCEPTED, Json(found)))
+}
+
+fn describe_loss(tenant: &TenantInfo) -> String {
+    let name = &tenant.name;
+    let loss =
+        format!("this deletes the tenant `{name}` with all its messages, keys and operators");
+    let Some(usage) = &tenant.usage else {
+        return loss;
+    };
+    let stored = usage.stored_bytes;
+    format!(
+        "{loss}; it has {} connections, {} sessions, {} users, {} rules, {} retained messages, {} \
+         streams, queues, sinks and sources, and {} bytes of waiting and delayed messages",
+        usage.connections,
+        usage.sessions,
+        usage.users,
+        usage.rules,
+        usage.retained_messages,
+        usage.objects,
+        stored.backlog + stored.delayed,
+    )
+}
+
+async fn commit(
+    node: &LocalNode,
+    caller: &Caller,
+    action: &'static str,
+    target: String,
+    edit: TenantEdit,
+) -> Result<(), Problem> {
+    let edit = Edit::Tenant(Box::new(edit));
+    apply(node, caller, action, target, edit).await.map(drop)
+}
+
+async fn current(node: &LocalNode, name: &str) -> Result<Tenant, Problem> {
+    let policy = current_policy(node).await?;
+    let tenant = policy.tenants().find(name);
+    tenant.cloned().ok_or_else(|| not_found(name))
+}
+
+fn local_info(node: &LocalNode, name: &str) -> Result<TenantInfo, Problem> {
+    let found = node.view(|view| view.policy().tenants().find(name).map(info))?;
+    found.ok_or_else(|| not_found(name))
+}
+
+fn not_found(name: &str) -> Problem {
+    if name == TenantName::DEFAULT {
+        return Problem::usage("the default tenant has no settings, and cannot be deleted");
+    }
+    unknown_tenant(name)
+}
+
+/// The settings are worth showing even if the usage is unavailable.
+async fn add_usage(node: &LocalNode, tenants: &mut [TenantInfo]) {
+    let ids = Vec::from_iter(tenants.iter().map(|tenant| TenantId::new(tenant.id)));
+    let figures = usage(node, &ids).await.unwrap_or_default();
+    for (tenant, usage) in tenants.iter_mut().zip(figures) {
+        tenant.usage = Some(usage);
+    }
+}
+
+fn info(tenant: &Tenant) -> TenantInfo {
+    let settings = &tenant.settings;
+    let quotas = settings.quotas;
+    TenantInfo {
+        id: tenant.id.get(),
+        name: tenant.name.to_string(),
+        state: match tenant.state {
+            TenantState::Active => TenantStatus::Active,
+            TenantState::Suspended => TenantStatus::Suspended,
+            TenantState::Deleting => TenantStatus::Deleting,
+        },
+        created: tenant.created.rfc3339(),
+        quotas: TenantLimits {
+            max_connections: quotas.max_connections,
+            max_sessions: quotas.max_sessions,
+            max_stored_bytes: quotas.max_stored_bytes,
+            max_message_rate: quotas.max_message_rate,
+            max_byte_rate: quotas.max_byte_rate,
+        },
+        allowed_targets: allowed_targets(settings),
+        ca_fingerprints: fingerprints(settings),
+        usage: None,
+    }
+}
+
+fn allowed_targets(settings: &TenantSettings) -> Vec<String> {
+    Vec::from_iter(settings.allowed_targets.iter().map(Cidr::to_string))
+}
+
+fn fingerprints(settings: &TenantSettings) -> Vec<String> {
+    let hex = |hash: &[u8; 32]| hash.map(|byte| format!("{byte:02x}")).concat();
+    settings.authorities.iter().map(hex).collect()
+}
+
+/// The tenant's name, and the new value of each setting that differs.
+fn audit_target(name: &str, old: &TenantSettings, new: &TenantSettings) -> String {
+    let describe = |settings: &TenantSettings| {
+        let quota = |limit: Option<u64>| limit.map_or(OFF.to_owned(), |limit| limit.to_string());
+        let quotas = settings.quotas;
+        [
+            format!("max_connections={}", quota(quotas.max_connections)),
+            format!("max_sessions={}", quota(quotas.max_sessions)),
+            format!("max_stored_bytes={}", quota(quotas.max_stored_bytes)),
+            format!("max_message_rate={}", quota(quotas.max_message_rate)),
+            format!("max_byte_rate={}", quota(quotas.max_byte_rate)),
+            format!("allowed_targets={}", allowed_targets(settings).join(",")),
+            format!("ca={}", fingerprints(settings).join(",")),
+        ]
+    };
+    let unchanged = describe(old);
+    let mut words = vec![name.to_owned()];
+    words.extend(describe(new));
+    words.retain(|word| !unchanged.contains(word));
+    words.join(" ")
+}
+
+fn updated(
+    mut settings: TenantSettings,
+    request: &TenantRequest,
+) -> Result<TenantSettings, Problem> {
+    let quotas = &mut settings.quotas;
+    let requested = [
+        (&mut quotas.max_connections, &request.max_connections),
+        (&mut quotas.max_sessions, &request.max_sessions),
+        (&mut quotas.max_message_rate, &request.max_message_rate),
+    ];
+    for (quota, setting) in requested {
+        if let Some(setting) = setting {
+            *quota = parse_count(setting)?;
+        }
+    }
+    if let Some(setting) = &request.max_stored_bytes {
+        quotas.max_stored_bytes = parse_size(setting)?;
+    }
+    if let Some(setting) = &request.max_byte_rate {
+        quotas.max_byte_rate = parse_size(setting)?;
+    }
+    if quotas.max_message_rate == Some(0) || quotas.max_byte_rate == Some(0) {
+        return Err(Problem::usage("a rate must be at least 1")
+            .with_hint("use `off` for no limit, or suspend the tenant"));
+    }
+    if let Some(targets) = &request.allowed_targets {
+        let ranges = targets.iter().map(|target| target.parse::<Cidr>());
+        let ranges: Result<_, _> = ranges.collect();
+        settings.allowed_targets = ranges.map_err(Problem::usage)?;
+    }
+    if let Some(pem) = &request.ca {
+        settings.authorities = parse_authorities(pem)?;
+    }
+    Ok(settings)
+}
+
+fn parse_count(setting: &QuotaSetting) -> Result<Option<u64>, Problem> {
+    match setting {
+        QuotaSetting::Number(number) => Ok(Some(*number)),
+        QuotaSetting::Text(text) if text == OFF => Ok(None),
+        QuotaSetting::Text(text) => text.parse().map(Some).map_err(|_| {
+            Problem::usage(format!(
+                "invalid quota {text:?}: expected a number or `off`"
+            ))
+        }),
+    }
+}
+
+fn parse_size(setting: &QuotaSetting) -> Result<Option<u64>, Problem> {
+    match (parse_count(setting), setting) {
+        (Err(_), QuotaSetting::Text(text)) => match text.parse::<ByteSize>() {
+            Ok(size) => Ok(Some(size.bytes())),
+            Err(error) => Err(Problem::usage(format!("invalid quota {text:?}: {error}"))),
+        },
+        (count, _) => count,
+    }
+}
+
+fn parse_authorities(pem: &str) -> Result<Vec<[u8; 32]>, Problem> {
+    if pem.is_empty() {
+        return Ok(Vec::new());
+    }
+    let hashes = quorate_broker::authority_key_hashes(pem);
+    hashes.map_err(|error| Problem::usage(format!("invalid CA: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn update(settings: &TenantSettings, request: Value) -> Result<TenantSettings, Problem> {
+        updated(settings.clone(), &serde_json::from_value(request).unwrap())
+    }
+
+    #[test]
+    fn update_changes_only_the_settings_that_it_names() {
+        let request = json!({
+            "max_connections": 10,
+            "max_sessions": "20",
+            "max_byte_rate": "1KiB",
+            "allowed_targets": ["10.0.0.0/8"],
+        });
+        let old = update(&TenantSettings::default(), request).unwrap();
+        assert_eq!(old.quotas.max_sessions, Some(20));
+        assert_eq!(old.quotas.max_byte_rate, Some(1024));
+        let new = update(&old, json!({"max_connections": "off"})).unwrap();
+        assert_eq!(audit_target("acme", &old, &new), "acme max_connections=off");
+    }
+
+    #[test]
+    fn invalid_settings_are_refused() {
+        for request in [
+            json!({"max_connections": "1KiB"}),
+            json!({"max_message_rate": 0}),
+            json!({"allowed_targets": ["example.com"]}),
+            json!({"ca": "not PEM"}),
+        ] {
+            let result = update(&TenantSettings::default(), request.clone());
+            assert_eq!(result.unwrap_err().code, Code::Usage, "{request}");
+        }
+    }
+}

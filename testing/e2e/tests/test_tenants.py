@@ -1,0 +1,926 @@
+"""No tenant can see, change or hurt another, through the admin API, MQTT or a connector."""
+
+import base64
+import itertools
+import json
+import os
+import re
+import socket
+import ssl
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+
+from quorate_e2e import mqtt
+from quorate_e2e.api_requests import operations, with_prefix
+from quorate_e2e.cluster import HOST, free_port, local_cluster, log, wait_until
+from quorate_e2e.field_trial.deployment import token
+from quorate_e2e.servers import Pki, Webhook
+from quorate_e2e.tenants import API, DEFAULT, OPERATOR_PASSWORD, Api, Tenant, Worker
+
+LOOPBACK = ["127.0.0.0/8"]
+# Starts the names that only the victims have.
+PRIVATE = "private-"
+# The roots of stored names: as they are, and as JSON, Rust and URLs escape them.
+STORED_FORM = r"[\x1e\x1f]|\\u001[ef]|\\u\{1[ef]\}|%1[EF]"
+# These need no key, so a tenant's key is not refused.
+PUBLIC = re.compile(r"/(livez|readyz|metrics|api/v1/login(/.*)?)")
+# Without a tenant, these show the cluster's operator the entries of all tenants.
+CLUSTER_LISTS = ("list_api_keys", "list_operators")
+# Reads of measurements, and fields that change by themselves.
+MEASUREMENTS = ("diagnose_client", "rank_clients", "rank_topics", "openapi_json", "get_tenant")
+VOLATILE = {"published", "delivered", "oldest_age_ms", "full_in_secs", "lag", "worker", "status"}
+SERIALS = itertools.count(1)
+
+
+def operator_of(cluster):
+    node = cluster.cores[0]
+    return Api(node, node.query("api-key", "create", "--role=admin")["key"])
+
+
+@pytest.fixture(scope="module")
+def cluster(binary):
+    with local_cluster(binary, cores=1, replicants=1, cores_serve_mqtt=True) as cluster:
+        cluster.start()
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def operator(cluster):
+    return operator_of(cluster)
+
+
+@pytest.fixture(scope="module")
+def default(operator):
+    with Tenant(operator, DEFAULT) as tenant:
+        tenant.add_user("alice")
+        yield tenant
+
+
+@pytest.fixture
+def new_tenant(cluster, operator, cleanup):
+    """Creates a tenant with these settings and the user `alice`."""
+
+    def create(**settings):
+        return cleanup.enter_context(Tenant.create(operator, f"team{next(SERIALS)}x", **settings))
+
+    return create
+
+
+@pytest.fixture
+def everyone(new_tenant, default):
+    return [new_tenant(), new_tenant(), default]
+
+
+@pytest.fixture
+def webhook():
+    with Webhook() as webhook:
+        yield webhook
+
+
+@pytest.fixture(scope="module")
+def rejecting_url():
+    with Webhook() as webhook:
+        webhook.respond = lambda _request: (400, {})
+        yield webhook.url
+
+
+@pytest.fixture(scope="module")
+def victims(operator, default, rejecting_url):
+    """A tenant and the default one, with the names that every filled tenant has, and more."""
+    with Tenant.create(operator, "globex", allowed_targets=LOOPBACK) as globex:
+        for tenant in (globex, default):
+            tenant.fill(rejecting_url)
+            tenant.fill(rejecting_url, PRIVATE)
+        yield globex, default
+
+
+def is_refused(attempt, code=None):
+    try:
+        attempt()
+    except mqtt.Refused as refusal:
+        assert code is None or f"{code:#x}" in str(refusal)
+        return True
+    return False
+
+
+def assert_receives_only(tenant, subscriber, topic, *expected):
+    """A later message on `topic` shows that no other one has come first."""
+    assert [subscriber.receive() for _ in expected] == list(expected)
+    tenant.connect("marker").publish(topic, b"end")
+    _, payload = subscriber.receive()
+    assert payload == "end"
+
+
+def payloads(page):
+    return [message["payload"]["data"] for message in page["messages"]]
+
+
+# Every operation of the admin API.
+
+
+def entry_id(tenant, operation):
+    """The ID of an entry of the tenant on which the operation can act."""
+    api = tenant.api
+    match operation.resource:
+        case "acl":
+            return api.get("/acl")["rules"][-1]["id"]
+        case "api-keys":
+            return next(key["id"] for key in api.get("/api-keys") if key["name"] == tenant.canary)
+        case "trace":
+            return api.post("/trace", {"topic": "#"})["id"]
+        case "delayed":
+            path = "/delayed"
+        case kind:
+            path = f"/{kind}/{operation.value('name').lstrip('~')}/dead-letters"
+    return api.get(path)["messages"][-1]["id"]
+
+
+def own_templates(tenant, operation):
+    for template in operation.templates():
+        if "<id>" in template:
+            template = template.replace("<id>", str(entry_id(tenant, operation)))
+        yield template.replace("<tenant>", tenant.name)
+
+
+def without_volatile(value):
+    if isinstance(value, list):
+        return [without_volatile(each) for each in value]
+    if isinstance(value, dict):
+        return {key: without_volatile(each) for key, each in value.items() if key not in VOLATILE}
+    return value
+
+
+def dump(tenant, prefixes=("", PRIVATE)):
+    """All that the API shows of a tenant's state."""
+    state = {}
+    for operation in operations(tenant.api):
+        if not operation.is_scoped or not operation.is_read or operation.name in MEASUREMENTS:
+            continue
+        template = next(operation.templates())
+        for prefix in prefixes:
+            response = operation.request(template.replace("~", prefix)).send(tenant.api)
+            body = response.json()
+            if operation.name in CLUSTER_LISTS:
+                body = [each for each in body if each.get("tenant", DEFAULT) == tenant.name]
+            state[operation.name, prefix] = (response.status, without_volatile(body))
+    return state
+
+
+def settled_dump(tenant):
+    dumps = [dump(tenant)]
+
+    def has_settled():
+        time.sleep(1)
+        dumps.append(dump(tenant))
+        return dumps[-1] == dumps[-2]
+
+    wait_until("the state has settled", has_settled, 60, lambda: differences(*dumps[-2:]))
+    return dumps[-1]
+
+
+def differences(before, after):
+    changed = [key for key in before if before[key] != after[key]]
+    return [f"{key} has changed from {before[key]} to {after[key]}" for key in changed]
+
+
+class Intruder:
+    """A tenant's administrator, which collects what it should not have been told."""
+
+    def __init__(self, tenant, node, victims):
+        self.tenant = tenant
+        self.api = tenant.admin(node)
+        self.victims = victims
+        self.victim = victims[0]
+        self.victim_id = self.victim.info()["id"]
+        self.secrets = [STORED_FORM, self.victim.name, *(each.canary for each in victims)]
+        self.has_changed_anything = False
+        self.calls = 0
+        self.findings = []
+
+    def send(self, request, echo="", **more_query):
+        """The response may repeat `echo`, which is part of the request."""
+        self.calls += 1
+        self.has_changed_anything |= request.method != "GET"
+        response = request.send(self.api, **more_query)
+        text = response.text.replace(echo, "")
+        secrets = self.secrets if self.has_changed_anything else [*self.secrets, PRIVATE]
+        if request.path.endswith("/openapi.json"):
+            secrets = self.secrets
+        if leak := re.search("|".join(secrets), text):
+            context = text[max(0, leak.start() - 150) : leak.end() + 150]
+            self.findings.append(f"{request} reveals {context!r}")
+        if response.status == 500:
+            self.findings.append(f"{request} fails with {response}")
+        return response
+
+    def expect_refusal(self, request, echo="", **more_query):
+        response = self.send(request, echo, **more_query)
+        if response.status != 403:
+            self.findings.append(f"{request} with {more_query} is not refused: {response}")
+
+    def call(self, operation):
+        if PUBLIC.fullmatch(operation.path):
+            self.send(operation.blank_request())
+        elif not operation.is_scoped:
+            self.expect_refusal(operation.blank_request())
+            self.expect_refusal(operation.blank_request(), tenant=self.tenant.name)
+        else:
+            self.call_scoped(operation)
+
+    def call_scoped(self, operation):
+        templates = list(own_templates(self.tenant, operation))
+        for victim in self.victims:
+            self.expect_refusal(operation.request(templates[0]), tenant=victim.name)
+        if operation.name == "logout":
+            account = {"name": self.tenant.login("olga"), "password": OPERATOR_PASSWORD}
+            self.api = Api(self.api.node, Api(self.api.node, None).post("/login", account)["key"])
+        responses = [self.send(operation.request(template)) for template in templates]
+        if responses[0].status >= 300:
+            self.findings.append(f"the example of {operation.name} fails: {responses[0]}")
+        elif operation.is_read:
+            self.check_total(operation, responses[0].json())
+        for template in templates:
+            self.name_victims(operation, template)
+        self.identify_victims(operation)
+
+    def check_total(self, operation, page):
+        if isinstance(page, dict) and "total" in page:
+            listed = max(len(each) for each in page.values() if isinstance(each, list))
+            if page["total"] != listed:
+                self.findings.append(f"{operation.name} counts more than it lists: {page}")
+
+    def name_victims(self, operation, template):
+        """Replaces one name at a time, since the first invalid one hides the others."""
+        stored = [f"${root}/{self.victim_id:06x}/" for root in "\x1f\x1e"]
+        for prefix in [*stored, "$\x1f/+/"]:
+            for forged in with_prefix(template, prefix):
+                self.send(operation.request(forged))
+        pairs = zip(with_prefix(template, PRIVATE), with_prefix(template, "nowhere-"))
+        for private, absent in pairs:
+            response = self.send(operation.request(private), PRIVATE)
+            if operation.is_read and response.status != self.send(operation.request(absent)).status:
+                self.findings.append(f"{operation.name} tells that a name exists: {private}")
+        # A change could store the victim's name, which later responses would then repeat.
+        if operation.is_read or operation.method == "DELETE":
+            for full_name in with_prefix(template, self.victim.login("")):
+                self.send(operation.request(full_name), self.victim.name)
+
+    def identify_victims(self, operation):
+        template = next(operation.templates())
+        if "<tenant>" in template:
+            for name in [self.victim.name, DEFAULT, "nowhere"]:
+                self.expect_refusal(operation.request(template.replace("<tenant>", name)))
+        if "<id>" not in template:
+            return
+        ids = [entry_id(victim, operation) for victim in self.victims]
+        if operation.resource == "acl":
+            ids.append((self.victim_id << 40) + ids[0])
+        for each in ids:
+            self.send(operation.request(template.replace("<id>", str(each))))
+
+
+@pytest.mark.parametrize("role", ["cores", "replicants"])
+def test_no_operation_finds_or_changes_another_tenant(
+    cluster, new_tenant, victims, rejecting_url, role
+):
+    tenant = new_tenant(allowed_targets=LOOPBACK)
+    tenant.fill(rejecting_url)
+    intruder = Intruder(tenant, getattr(cluster, role)[0], victims)
+    before = [settled_dump(victim) for victim in victims]
+    for victim, state in zip(victims, before):
+        assert victim.canary in str(state)
+        assert {status for status, _ in state.values()} == {200}
+
+    everything = operations(intruder.api)
+    for operation in everything:
+        intruder.call(operation)
+
+    log(f"{intruder.calls} calls of {len(everything)} operations")
+    for victim, state in zip(victims, before):
+        intruder.findings += differences(state, dump(victim))
+    assert not intruder.findings, "\n".join(intruder.findings)
+
+
+def test_reads_show_only_the_selected_tenant_even_to_the_operator(
+    cluster, new_tenant, victims, rejecting_url
+):
+    other = new_tenant(allowed_targets=LOOPBACK)
+    other.fill(rejecting_url)
+    findings = []
+    for tenant, node in itertools.product(victims, cluster.nodes):
+        api = Api(node, tenant.api.key, tenant.api.tenant)
+        strangers = [each for each in (other, *victims) if each is not tenant]
+        secrets = [STORED_FORM, *(each.canary for each in strangers)]
+        secrets += [each.name for each in strangers if each.name != DEFAULT]
+        for operation in operations(api):
+            if not operation.is_scoped or not operation.is_read:
+                continue
+            if tenant.name == DEFAULT and operation.name in CLUSTER_LISTS:
+                continue
+            for template in own_templates(tenant, operation):
+                request = operation.request(template)
+                response = request.send(api)
+                if re.search("|".join(secrets), response.text):
+                    findings.append(f"{request} in {tenant.name} reveals {response.text}")
+    assert not findings, "\n".join(findings)
+
+
+# MQTT.
+
+
+def test_equal_client_ids_take_over_nothing(cluster, everyone):
+    clients = []
+    for tenant, node in zip(everyone, itertools.cycle(cluster.nodes)):
+        client = tenant.connect("twin", node=node, persistent=True)
+        assert not client.has_session
+        client.subscribe("twins/#")
+        clients.append(client)
+    for tenant, client in zip(everyone, clients):
+        client.publish("twins/1", tenant.canary.encode())
+    for tenant, client in zip(everyone, clients):
+        assert_receives_only(tenant, client, "twins/1", ("twins/1", tenant.canary))
+
+    first, second, _ = everyone
+    assert first.connect("twin", persistent=True).has_session
+    clients[0].wait_closed()
+    assert_receives_only(second, clients[1], "twins/1")
+
+
+def test_wildcards_and_forged_prefixes_reach_no_other_tenant(new_tenant, default):
+    victim = new_tenant()
+    prefix = f"$\x1f/{victim.info()['id']:06x}/"
+    listener = victim.connect("listener")
+    listener.subscribe("#")
+    spies = {}
+    for tenant in (new_tenant(), default):
+        spy = spies[tenant] = tenant.connect("spy")
+        for topic_filter in ["secrets/#", "+/+/secrets/#"]:
+            spy.subscribe(topic_filter)
+        with pytest.raises((mqtt.Refused, ConnectionError)):
+            tenant.connect("forger").subscribe(f"{prefix}#")
+        with pytest.raises((mqtt.Refused, ConnectionError)):
+            tenant.connect("forger").publish(f"{prefix}secrets/1", b"forged")
+        with pytest.raises((mqtt.Refused, ConnectionError)):
+            tenant.connect(f"{prefix}listener")
+
+    listener.publish("$private/1", b"hidden from #")
+    assert_receives_only(victim, listener, "secrets/1")
+    for tenant, spy in spies.items():
+        assert_receives_only(tenant, spy, "secrets/1")
+
+
+def test_delayed_messages_and_wills_stay_in_their_tenant(cluster, everyone):
+    subscribers = [tenant.connect("watcher", node=cluster.cores[0]) for tenant in everyone]
+    for subscriber in subscribers:
+        subscriber.subscribe("later/#")
+    for tenant in everyone:
+        tenant.connect("mortal", will=("later/will", tenant.canary)).close()
+        tenant.connect("planner").publish("$delayed/1/later/due", tenant.canary.encode())
+    for tenant, subscriber in zip(everyone, subscribers):
+        received = {subscriber.receive(), subscriber.receive()}
+        assert received == {("later/will", tenant.canary), ("later/due", tenant.canary)}
+    for tenant, subscriber in zip(everyone, subscribers):
+        assert_receives_only(tenant, subscriber, "later/end")
+
+
+@pytest.mark.parametrize(
+    ("name", "kind", "topic_filter", "topic"),
+    [
+        ("q1", "queues", "$queue/q1/#", "$queue/q1/q1/a"),
+        ("q2", "queues", "$share/queue:q2/q2/#", "q2/a"),
+        ("s1", "streams", "$stream/s1@earliest/#", "$stream/s1@earliest/s1/a"),
+    ],
+)
+def test_streams_and_queues_of_one_name_stay_apart(everyone, name, kind, topic_filter, topic):
+    for tenant in everyone:
+        tenant.api.post(f"/{kind}", {"name": name, "topics": [f"{name}/#"], "max_bytes": "1MB"})
+    for tenant in everyone:
+        tenant.connect("producer").publish(f"{name}/a", tenant.canary.encode())
+    for tenant in everyone:
+        consumer = tenant.connect("consumer")
+        consumer.subscribe(topic_filter)
+        assert_receives_only(tenant, consumer, f"{name}/a", (topic, tenant.canary))
+
+
+def test_retained_and_queued_messages_stay_in_their_tenant(everyone):
+    for tenant in everyone:
+        tenant.leave_session("absent", "kept/#")
+        tenant.leave_session("member", "$share/group/kept/#")
+    for tenant in everyone:
+        tenant.connect("keeper").publish_retained("kept/1", tenant.canary.encode())
+    for tenant in everyone:
+        assert payloads(tenant.api.get("/retained", filter="kept/#")) == [tenant.canary]
+        newcomer = tenant.connect("newcomer")
+        newcomer.subscribe("kept/#")
+        returned = [tenant.connect(name, persistent=True) for name in ("absent", "member")]
+        for client in [newcomer, *returned]:
+            assert client.receive() == ("kept/1", tenant.canary)
+        tenant.connect("keeper").publish("kept/2", b"end")
+        for client in [newcomer, *returned]:
+            assert client.receive() == ("kept/2", "end")
+
+
+def test_rules_and_bans_apply_only_in_their_tenant(new_tenant, default):
+    strict = new_tenant()
+    admin = strict.admin()
+    admin.post("/acl", {"permission": "deny", "action": "all", "topic": "#"})
+    assert is_refused(lambda: strict.connect("ruled").publish("ruled/1", b""))
+    for subject in ["client:ruled", "user:alice", f"address:{HOST}"]:
+        admin.post("/bans", {"subject": subject}, force=True)
+    assert is_refused(lambda: strict.connect("ruled"))
+    for tenant in (new_tenant(), default):
+        tenant.connect("ruled").publish("ruled/1", b"")
+
+
+# Logins.
+
+
+class Backend(BaseHTTPRequestHandler):
+    """Allows everyone, and answers with the further fields that the password holds as JSON."""
+
+    def do_POST(self):
+        login = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        body = json.dumps({"result": "allow", **json.loads(login["password"])}).encode()
+        self.send_response_only(200)
+        self.send_header("Content-Type", "application/json")
+        self.send_header("Content-Length", len(body))
+        self.end_headers()
+        self.wfile.write(body)
+
+
+def start_node(binary, cleanup, config=""):
+    """Starts a cluster of one, and returns its operator."""
+    cluster = cleanup.enter_context(local_cluster(binary, cores=1, replicants=0))
+    [node] = cluster.nodes
+    node.config_file = cluster.directory / "node.toml"
+    node.config_file.touch(mode=0o600)
+    node.config_file.write_text(config)
+    cluster.start()
+    return operator_of(cluster)
+
+
+def client_ids(operator, tenant):
+    return [client["id"] for client in operator.get("/clients", tenant=tenant)["clients"]]
+
+
+def assert_only_known_tenants_enter(operator, password_for):
+    def connect(client_id, tenant):
+        return mqtt.connect(operator.node, client_id, user="dev", password=password_for(tenant))
+
+    for name in ("acme", "dormant"):
+        operator.post("/tenants", {"name": name})
+    operator.call("PATCH", "/tenants/dormant", {"suspended": True})
+    for tenant in ["", " ", None, "nowhere", "dormant", "ACME", "acme:", 1, ["acme"], {}]:
+        assert is_refused(lambda: connect("stray", tenant)), tenant
+    with connect("inside", "acme"), connect("outside", DEFAULT):
+        assert client_ids(operator, "acme") == ["inside"]
+        assert client_ids(operator, DEFAULT) == ["outside"]
+
+
+def test_token_without_a_known_tenant_is_refused(binary, cleanup):
+    secret = "the secret with which the tokens are signed"
+    operator = start_node(binary, cleanup, f'[auth.jwt]\nsecret = "{secret}"\ntenant_claim = "org"')
+    assert_only_known_tenants_enter(operator, lambda tenant: token("dev", secret, org=tenant))
+    unclaimed = token("dev", secret)
+    assert is_refused(lambda: mqtt.connect(operator.node, "stray", user="dev", password=unclaimed))
+
+
+def test_backend_answer_without_a_known_tenant_is_refused(binary, cleanup):
+    server = cleanup.enter_context(ThreadingHTTPServer((HOST, free_port()), Backend))
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    cleanup.callback(server.shutdown)
+    config = f"""
+        [auth.http]
+        url = "http://{HOST}:{server.server_port}"
+        body = {{ username = "${{username}}", password = "${{password}}" }}
+    """
+    operator = start_node(binary, cleanup, config)
+    assert_only_known_tenants_enter(operator, lambda tenant: json.dumps({"tenant": tenant}))
+
+
+def test_ca_of_a_certificate_selects_the_tenant(binary, cleanup, pki, tmp_path):
+    # All their client certificates have the same name.
+    authorities = {name: cleanup.enter_context(Pki()) for name in ("acme", "globex", "unassigned")}
+    bundle = tmp_path / "authorities.pem"
+    bundle.write_text("".join(each.ca.read_text() for each in authorities.values()))
+    port = free_port()
+    config = f"""
+        [listeners.tls.default]
+        bind = "{HOST}:{port}"
+        cert = "{pki.server_cert}"
+        key = "{pki.server_key}"
+        client_ca = "{bundle}"
+        require_tenant_ca = true
+    """
+    operator = start_node(binary, cleanup, config)
+
+    def connect(name):
+        tls = ssl.create_default_context(cafile=pki.ca)
+        tls.load_cert_chain(authorities[name].client_cert, authorities[name].client_key)
+        plain = socket.create_connection((HOST, port), mqtt.TIMEOUT)
+        stream = cleanup.enter_context(tls.wrap_socket(plain, server_hostname=HOST))
+        return mqtt.connect(None, f"device-of-{name}", stream=stream)
+
+    for name in ("acme", "globex"):
+        operator.node.cli("tenant", "create", name, "--ca", authorities[name].ca)
+        connect(name)
+        assert client_ids(operator, name) == [f"device-of-{name}"]
+    assert is_refused(lambda: connect("unassigned"))
+    copy = {"name": "copy", "ca": authorities["acme"].ca.read_text()}
+    assert operator.send("POST", f"{API}/tenants", body=copy).status in (400, 409)
+    operator.node.cli("tenant", "delete", "acme", "--yes")
+    assert is_refused(lambda: connect("acme"))
+    assert client_ids(operator, DEFAULT) == []
+
+
+# Administration.
+
+
+def test_omitted_parameter_and_bulk_import_stay_in_the_tenant(new_tenant, default):
+    tenant = new_tenant()
+    admin = tenant.admin()
+    users = default.api.get("/users")
+    table = f"user_id,password_hash,is_superuser\nroot,{mqtt.PASSWORD},true\n"
+    admin.post("/users/import", table, format="emqx", algorithm="plain", salt_position="disable")
+    admin.post("/users/update", {"name": "alice", "password": "changed", "superuser": True})
+    assert [user["id"] for user in admin.get("/users")["users"]] == ["alice", "root"]
+    assert default.api.get("/users") == users
+    assert is_refused(lambda: default.connect("root", "root"))
+
+    root = tenant.connect("root", "root")
+    root.subscribe("#")
+    default.connect("bystander").publish("imports/1", default.canary.encode())
+    assert_receives_only(tenant, root, "imports/1")
+
+    account = {"name": "deputy", "password": OPERATOR_PASSWORD, "role": "admin"}
+    admin.post("/operators", account)
+    login = {"name": tenant.login("deputy"), "password": OPERATOR_PASSWORD}
+    issued = [admin.post("/api-keys", {"role": "admin"}), admin.post("/login", login)]
+    for each in issued:
+        api = Api(admin.node, each["key"])
+        assert api.get("/whoami")["tenant"] == tenant.name
+        assert api.send("POST", f"{API}/backup").status == 403
+
+
+def test_trace_and_topic_rankings_see_only_their_tenant(everyone):
+    apis = [tenant.api if tenant.name == DEFAULT else tenant.admin() for tenant in everyone]
+    selections = [{"topic": "traced/#"}, {"client": "traced"}]
+    traces = {}
+    for api in apis:
+        api.get("/traffic/topics")
+        api.post("/traffic/tree", {})
+        traces[api] = [each | {"cursor": api.post("/trace", each)["cursor"]} for each in selections]
+    clients = [tenant.connect("traced") for tenant in everyone]
+
+    def publish():
+        for tenant, client in zip(everyone, clients):
+            client.publish(f"traced/{tenant.canary}", tenant.canary.encode())
+
+    for tenant, api in zip(everyone, apis):
+        polls = [lambda each=each: api.post("/trace", each) for each in traces[api]]
+        polls.append(lambda: api.get("/traffic/topics"))
+        polls.append(lambda: api.post("/traffic/tree", {"expanded": ["traced"]}))
+        for poll in polls:
+
+            def shows_own():
+                publish()
+                text = json.dumps(poll())
+                assert not re.search(STORED_FORM, text)
+                assert set(re.findall(r"canary_\w+", text)) <= {tenant.canary}
+                return tenant.canary in text
+
+            wait_until("the tenant sees its message", shows_own)
+
+
+def test_metrics_name_a_tenant_only_to_it_and_the_operator(cluster, operator, new_tenant):
+    tenant = new_tenant()
+    other = new_tenant()
+    for each in (tenant, other):
+        each.api.post("/queues", {"name": each.canary, "topics": ["a"], "max_bytes": "1MB"})
+        each.connect("measured", kind=Worker).subscribe(f"$queue/{each.canary}")
+
+    def scrape(key):
+        texts = [Api(node, key).send("GET", "/metrics").text for node in cluster.nodes]
+        assert not re.search(STORED_FORM, "".join(texts))
+        return "".join(texts)
+
+    for each in (tenant, other):
+        wait_until("the queue has metrics", lambda: each.canary in scrape(operator.key))
+    assert f'quorate_tenant_connections{{tenant="{other.name}"}} 1' in scrape(operator.key)
+    for key in (None, "not a key"):
+        assert not re.search(r'team\d+x|quorate_tenant_\w+\{|tenant="', scrape(key))
+    own = scrape(tenant.admin().key)
+    series = [line for line in own.splitlines() if not line.startswith("#")]
+    assert tenant.canary in own
+    assert [line for line in series if f'tenant="{tenant.name}"' not in line] == []
+
+
+def test_suspended_tenant_is_locked_out_and_keeps_its_data(cluster, new_tenant):
+    tenant = new_tenant()
+    bystander = new_tenant().connect("online")
+    admin = tenant.admin()
+    tenant.leave_session("absent", "kept/#")
+    online = tenant.connect("online", will=("kept/will", "dropped"))
+    online.publish_retained("kept/1", b"kept")
+
+    cluster.cores[0].cli("tenant", "suspend", tenant.name)
+    online.wait_closed()
+    assert is_refused(lambda: tenant.connect("online"))
+    assert admin.send("GET", f"{API}/users").status in (401, 403)
+    bystander.publish("kept/1", b"")
+
+    cluster.cores[0].cli("tenant", "resume", tenant.name)
+    assert payloads(admin.get("/retained")) == ["kept"]
+    returned = tenant.connect("absent", persistent=True)
+    assert_receives_only(tenant, returned, "kept/2", ("kept/1", "kept"))
+
+
+def test_next_tenant_of_a_name_inherits_nothing(cluster, operator, new_tenant, rejecting_url):
+    old = new_tenant(allowed_targets=LOOPBACK)
+    old.fill(rejecting_url)
+    old_id = old.info()["id"]
+    admin = old.admin()
+    online = old.connect("online")
+    assert operator.send("DELETE", f"{API}/tenants/{old.name}").status == 409
+
+    cluster.cores[0].cli("tenant", "delete", old.name, "--yes")
+    online.wait_closed()
+    with Tenant.create(operator, old.name) as new:
+        assert new.info()["id"] != old_id
+        assert new.info()["allowed_targets"] == []
+        state = dump(new, [""])
+        # The rest of a dump names the tenant and its key.
+        fresh = new_tenant()
+        expected = json.loads(json.dumps(list(dump(fresh, [""]).values())))
+        found = json.loads(json.dumps(list(state.values())).replace(new.name, fresh.name))
+        assert found == expected
+        assert admin.send("GET", f"{API}/users").status in (401, 403)
+        login = {"name": new.login("olga"), "password": OPERATOR_PASSWORD}
+        assert Api(admin.node, None).send("POST", f"{API}/login", body=login).status == 401
+        assert is_refused(lambda: new.connect("meter-0", "bob"))
+        assert not new.connect("sleeper", persistent=True).has_session
+        # This client ID was banned.
+        subscriber = new.connect("mallory")
+        subscriber.subscribe("#")
+        assert_receives_only(new, subscriber, "plant/1")
+
+
+def test_tenants_survive_backup_and_restore(binary, cleanup, rejecting_url, tmp_path):
+    lasting = ["/users", "/acl", "/bans", "/revocations", "/operators", "/api-keys", "/schemas"]
+    lasting += ["/declarations", "/delayed", "/streams/history/messages", "/queues/jobs/messages"]
+    lasting += [f"/{path}/dead-letters" for path in ("queues/jobs", "sinks/export", "sources/feed")]
+
+    def state(tenant):
+        retained = tenant.api.get("/retained")["messages"]
+        pages = {path: tenant.api.get(path) for path in lasting}
+        pages["retained"] = [(message["topic"], message["payload"]) for message in retained]
+        return pages | {"tenant": tenant.info() | {"usage": None}}
+
+    operator = start_node(binary, cleanup)
+    node = operator.node
+    settings = {"allowed_targets": LOOPBACK, "max_sessions": 50}
+    tenants = [Tenant.create(operator, name, **settings) for name in ("acme", "globex")]
+    for tenant in tenants:
+        with tenant:
+            tenant.fill(rejecting_url)
+        # Each of its two meters has left a will.
+        wait_until(
+            "the wills are published",
+            lambda: str(tenant.api.get("/streams/history/messages")).count("plant/will") == 2,
+        )
+    acme, globex = tenants
+    key = acme.admin().key
+    globex.update(suspended=True)
+    deleted_id = operator.post("/tenants", {"name": "gone"})["id"]
+    node.cli("tenant", "delete", "gone", "--yes")
+    before = [state(tenant) for tenant in tenants]
+
+    backup = tmp_path / "all.qbak"
+    node.cli("backup", "create", backup)
+    node.stop()
+    node.directory.rename(node.directory.with_suffix(".old"))
+    node.cli("backup", "restore", backup)
+    node.cluster.start()
+
+    assert [state(tenant) for tenant in tenants] == before
+    assert Api(node, key).get("/whoami")["tenant"] == "acme"
+    assert operator.get("/retained")["total"] == 0
+    assert operator.post("/tenants", {"name": "gone"})["id"] > deleted_id
+    assert is_refused(lambda: globex.connect("sleeper", "bob", persistent=True))
+    globex.update(suspended=False)
+    for tenant in tenants:
+        with tenant:
+            sleeper = tenant.connect("sleeper", "bob", persistent=True)
+            assert sleeper.receive() == ("plant/1", tenant.canary)
+
+
+# Connectors.
+
+
+def test_rule_of_a_sink_sees_only_its_tenant(everyone, webhook):
+    def records(tenant):
+        requests = [each for each in webhook.requests if each.path == f"/{tenant.name}"]
+        return [json.loads(request.body) for request in requests]
+
+    rule = 'SELECT topic, clientid, username FROM "+/ruled/#"'
+    for tenant in everyone:
+        if tenant.name != DEFAULT:
+            tenant.update(allowed_targets=LOOPBACK)
+        sink = {"name": "ruled", "sql": rule, "url": f"{webhook.url}/{tenant.name}"}
+        tenant.api.post("/sinks", sink | {"max_bytes": "1MB"}, no_test=True)
+    clients = [tenant.connect("sensor") for tenant in everyone]
+    for last_level in ("first", "last"):
+        for tenant, client in zip(everyone, clients):
+            client.publish(f"{tenant.canary}/ruled/{last_level}", b"")
+    for tenant in everyone:
+        wait_until("the sink has delivered", lambda: "/last" in str(records(tenant)))
+        assert records(tenant) == [
+            {"topic": f"{tenant.canary}/ruled/{level}", "clientid": "sensor", "username": "alice"}
+            for level in ("first", "last")
+        ]
+
+
+def test_only_the_operator_has_a_sink_over_all_tenants(operator, new_tenant, default, webhook):
+    early = new_tenant(allowed_targets=LOOPBACK)
+    sink = {"name": "all", "topics": ["billing/#"], "url": webhook.url, "max_bytes": "1MB"}
+    sink["all_tenants"] = True
+    for api in (early.admin(), early.api):
+        assert api.send("POST", f"{API}/sinks", body=sink).status in (400, 403)
+    operator.post("/sinks", sink, no_test=True)
+    tenants = [early, new_tenant(), default]
+    for tenant in tenants:
+        tenant.connect("meter").publish("billing/1", tenant.canary.encode())
+
+    wait_until("the sink has delivered", lambda: len(webhook.requests) >= len(tenants))
+    assert not re.search(STORED_FORM, str([(each.headers, each.body) for each in webhook.requests]))
+    records = [json.loads(request.body) for request in webhook.requests]
+    found = {(each["tenant"], each["topic"], each["clientid"], each["payload"]) for each in records}
+    assert found == {(each.name, "billing/1", "meter", each.canary) for each in tenants}
+    assert early.api.get("/sinks")["total"] == 0
+
+
+def test_connectors_reach_only_allowed_addresses(cluster, new_tenant, webhook):
+    tenant = new_tenant()
+    admin = tenant.admin()
+    port = webhook.port
+    hosts = [HOST, "localhost", f"[::ffff:{HOST}]", "0.0.0.0", "2130706433", "169.254.169.254"]
+    kinds = [("sinks", "http://{}/"), ("sinks", "mqtt://{}"), ("sources", "mqtt://{}")]
+    kinds.append(("sinks", "postgres://user@{}/database"))
+    settings = {"name": "probe", "topics": ["probes/#"], "max_bytes": "1MB"}
+    for host, (kind, url) in itertools.product(hosts, kinds):
+        target = settings | {"url": url.format(f"{host}:{port}")}
+        response = admin.send("POST", f"{API}/{kind}", body=target)
+        assert response.status >= 400 and "--allow-target" in response.text, target
+
+    def is_blocked():
+        return "--allow-target" in (tenant.worker("/sinks/probe").get("last_error") or "")
+
+    # The worker checks too.
+    target = {"url": f"http://localhost:{port}/", "options": {"max_backoff": "1s"}}
+    admin.post("/sinks", settings | target, no_test=True)
+    client = tenant.connect("prober")
+    client.publish("probes/1", b"first")
+    wait_until("the sink reports why it fails", is_blocked)
+    assert webhook.requests == []
+
+    node = cluster.cores[0]
+    node.cli("tenant", "update", tenant.name, f"--allow-target={HOST}/32")
+    wait_until("the sink has delivered", lambda: webhook.requests)
+    wait_until("the sink works", lambda: not is_blocked())
+
+    node.cli("tenant", "update", tenant.name, "--no-targets")
+    wait_until("the sink has lost its connection", is_blocked)
+    client.publish("probes/1", b"second")
+    assert payloads(admin.get("/sinks/probe/messages"))[-1] == "second"
+    assert not any(b"second" in request.body for request in webhook.requests)
+
+
+def test_connectors_read_no_local_files(new_tenant, webhook, pki, tmp_path):
+    tenant = new_tenant(allowed_targets=LOOPBACK)
+    admin = tenant.admin()
+    file = tmp_path / "secret"
+    file.write_text("a secret of the node")
+    reference = f"file://{file}"
+    options = {"username": "user", "password": reference, "header": [f"X-Copy: {reference}"]}
+    sink = {"topics": ["files/#"], "max_bytes": "1MB"}
+    admin.post("/sinks", sink | {"name": "literal", "url": webhook.url, "options": options})
+    tenant.connect("reader").publish("files/1", b"")
+    wait_until("the sink has delivered", lambda: any(each.body for each in webhook.requests))
+    headers = webhook.requests[-1].headers
+    assert headers["x-copy"] == reference
+    assert base64.b64decode(headers["authorization"].split()[1]).decode() == f"user:{reference}"
+
+    with Webhook(pki) as secure:
+        for ca in (f"file://{pki.ca}", str(pki.ca)):
+            target = {"name": "secure", "url": secure.url, "options": {"tls_ca": ca}}
+            assert admin.send("POST", f"{API}/sinks", body=sink | target).status == 400
+        target["options"]["tls_ca"] = pki.ca.read_text()
+        admin.post("/sinks", sink | target)
+
+
+# Quotas and cost.
+
+
+def test_connection_quota_spans_nodes_and_spares_others(cluster, new_tenant):
+    limited = new_tenant(max_connections=2)
+    other = new_tenant()
+    clients = [limited.connect(node.name, node=node) for node in cluster.nodes]
+    for node in cluster.nodes:
+        assert is_refused(lambda: limited.connect("third", node=node), mqtt.QUOTA_EXCEEDED)
+    for index in range(3):
+        other.connect(f"client-{index}")
+    assert limited.info()["usage"]["connections"] == 2
+    clients[0].disconnect()
+    wait_until("there is room", lambda: not is_refused(lambda: limited.connect("third")))
+
+
+def test_session_quota_spares_resumed_sessions_and_others(new_tenant):
+    limited = new_tenant(max_sessions=2)
+    other = new_tenant()
+    for name in ("first", "second"):
+        limited.leave_session(name, "a")
+    assert is_refused(lambda: limited.leave_session("third"), mqtt.QUOTA_EXCEEDED)
+    assert limited.connect("first", persistent=True).has_session
+    limited.connect("clean")
+    for name in ("first", "second", "third"):
+        other.leave_session(name, "a")
+
+
+def test_storage_quota_spares_others(new_tenant):
+    def retain(tenant):
+        client = tenant.connect("hoarder")
+        for index in range(30):
+            client.publish_retained(f"hoard/{index}", bytes(10_000))
+
+    quota = 200_000
+    limited = new_tenant(max_stored_bytes=quota)
+    other = new_tenant()
+    stream = {"name": "large", "topics": ["a"], "max_bytes": "1MB"}
+    assert "quota" in limited.admin().send("POST", f"{API}/streams", body=stream).text
+    assert is_refused(lambda: retain(limited), mqtt.QUOTA_EXCEEDED)
+    assert quota / 2 < limited.info()["usage"]["stored_bytes"]["total"] <= quota
+    retain(other)
+    other.api.post("/streams", stream)
+
+
+@pytest.mark.parametrize("quota", [{"max_message_rate": 1}, {"max_byte_rate": 100}], ids=str)
+def test_rate_quota_holds_back_only_its_tenant(new_tenant, quota):
+    """At these rates, the messages take a quarter of an hour, and much longer than any timeout."""
+    count = 900
+
+    def send_burst(tenant):
+        tenant.api.post("/streams", {"name": "seen", "topics": ["rate"], "max_bytes": "1MB"})
+        client = tenant.connect("burster")
+        packets = [client.encode_publish("rate", bytes(100)) for _ in range(count)]
+        client.socket.sendall(b"".join(packets))
+        return client
+
+    def await_acknowledgements(client):
+        for _ in range(count):
+            client.check("PUBLISH", client.puback())
+
+    limited = new_tenant(**quota)
+    held = send_burst(limited)
+    await_acknowledgements(send_burst(new_tenant()))
+    time.sleep(2)
+    assert len(limited.api.get("/streams/seen/messages", limit=count)["messages"]) < count / 2
+    limited.update(**dict.fromkeys(quota, "off"))
+    await_acknowledgements(held)
+
+
+def test_idle_tenants_cost_little(binary, cleanup, scale):
+    def memory():
+        status = Path(f"/proc/{node.pid}/status").read_text()
+        return int(re.search(r"RssAnon:\s*(\d+)", status).group(1)) * 1024
+
+    def cpu_seconds():
+        fields = Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+    def idle_cpu():
+        time.sleep(3)
+        start = cpu_seconds()
+        time.sleep(10)
+        return (cpu_seconds() - start) / 10
+
+    operator = start_node(binary, cleanup)
+    node = operator.node
+    count = round(10_000 * scale)
+    cpu_before = idle_cpu()
+    memory_before = memory()
+    with ThreadPoolExecutor(8) as threads:
+        bodies = [{"name": f"idle-{index}", "max_message_rate": 100} for index in range(count)]
+        list(threads.map(lambda body: operator.post("/tenants", body), bodies))
+    cpu_after = idle_cpu()
+    growth = memory() - memory_before
+
+    log(f"{count} idle tenants take {growth / 1e6:.1f} MB")
+    log(f"idle CPU: {cpu_before:.1%} without them, {cpu_after:.1%} with them")
+    assert operator.get("/tenants", limit=1)["total"] == count
+    assert "idle-" not in operator.send("GET", "/metrics").text
+    assert growth < 50e6 * max(scale, 1)
