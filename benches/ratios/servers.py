@@ -60,10 +60,14 @@ def followers(cluster, group="session shard"):
 
 
 @contextmanager
-def quorate(binary, build, nodes):
+def quorate(binary, build, nodes, tenant=None):
+    """All clients enter `tenant`, if there is one."""
     with local_cluster(binary, nodes, 0, cores_serve_mqtt=True) as cluster:
         cluster.start()
-        cluster.leader()
+        leader = cluster.leader()
+        if tenant:
+            leader.cli("tenant", "create", tenant)
+            leader.cli("config", "set", "listeners.tcp.default.tenant", tenant)
         # `bench_command` looks next to this binary, and both sides need the same generator.
         cluster.binary = build.resolve() / "quorate"
         yield cluster

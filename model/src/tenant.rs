@@ -26,6 +26,8 @@ const ID_DIGITS: usize = 6;
 
 /// How much longer a tenant's stored name is than its plain one.
 pub const PREFIX_BYTES: usize = NAME_ROOT.len() + ID_DIGITS + 1;
+/// A plain topic has at most 65,535 bytes.
+pub const MAX_STORED_TOPIC_BYTES: usize = PREFIX_BYTES + u16::MAX as usize;
 /// How many levels a tenant's stored topic has before its plain ones.
 pub const PREFIX_LEVELS: usize = 2;
 

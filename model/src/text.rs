@@ -37,6 +37,13 @@ pub fn check(text: &str) -> Result<(), TextError> {
     }
 }
 
+/// Like [`check`], but the prefix of a tenant does not count towards the length.
+pub(crate) fn check_stored(text: &str) -> Result<(), TextError> {
+    let (prefix, plain) = tenant::split(text);
+    check(prefix)?;
+    check(plain)
+}
+
 /// Checks that a name from outside the cluster cannot pass for that of another tenant.
 pub(crate) fn check_plain(text: &str) -> Result<(), TextError> {
     if tenant::is_qualified(text) {

@@ -35,7 +35,7 @@ pub struct Message {
     meta: MessageMeta,
     /// Topic, encoded properties and payload, concatenated.
     bytes: Bytes,
-    topic_len: u16,
+    topic_len: u32,
     properties_len: u32,
 }
 
@@ -59,19 +59,15 @@ impl Message {
     /// Approximate memory used by a message in addition to its buffer.
     const OVERHEAD_BYTES: usize = 96;
 
-    /// # Panics
-    /// If the topic exceeds the MQTT string limit of 65,535 bytes.
     pub fn new(meta: MessageMeta, topic: &str, properties: &[u8], payload: &[u8]) -> Self {
         let mut bytes = Vec::with_capacity(topic.len() + properties.len() + payload.len());
         bytes.extend_from_slice(topic.as_bytes());
         bytes.extend_from_slice(properties);
         bytes.extend_from_slice(payload);
-        let topic_len = u16::try_from(topic.len());
         Self {
             meta,
             bytes: bytes.into(),
-            topic_len: topic_len
-                .unwrap_or_else(|_| panic!("topic too long: {} bytes", topic.len())),
+            topic_len: topic.len() as u32,
             properties_len: properties.len() as u32,
         }
     }
@@ -81,24 +77,24 @@ impl Message {
     }
 
     pub fn topic(&self) -> &str {
-        let topic = &self.bytes[..usize::from(self.topic_len)];
+        let topic = &self.bytes[..self.topic_len as usize];
         str::from_utf8(topic).unwrap_or_else(|_| panic!("topic is not valid UTF-8: {topic:?}"))
     }
 
     pub fn properties(&self) -> &[u8] {
-        let start = usize::from(self.topic_len);
+        let start = self.topic_len as usize;
         &self.bytes[start..start + self.properties_len as usize]
     }
 
     pub fn payload(&self) -> &[u8] {
-        &self.bytes[usize::from(self.topic_len) + self.properties_len as usize..]
+        &self.bytes[self.topic_len as usize + self.properties_len as usize..]
     }
 
     /// The end of a PUBLISH that is the same for all receivers with this version: the properties,
     /// if the version has any, and the payload.
     pub fn content(&self, version: Version) -> &[u8] {
         if version.is_v5() {
-            &self.bytes[usize::from(self.topic_len)..]
+            &self.bytes[self.topic_len as usize..]
         } else {
             self.payload()
         }

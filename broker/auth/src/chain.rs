@@ -189,7 +189,7 @@ impl Chain {
             login.certificate.is_some() && self.steps.contains(&AuthMethod::Certificate);
         let is_checkable = login.has_credentials() && can_check(&self.steps, login, policy);
         let must_be_checked =
-            has_certificate || is_checkable || login.tenancy.is_meant_for_another(login);
+            has_certificate || is_checkable || login.is_meant_for_another_tenant();
         self.anonymous_tenant(policy) == Some(login.tenancy.tenant()) && !must_be_checked
     }
 }
@@ -201,7 +201,7 @@ fn can_check(steps: &[AuthMethod], login: &Login, policy: &Policy) -> bool {
         AuthMethod::Certificate => false,
         AuthMethod::Password => {
             policy.settings_of(tenancy.tenant()).has_had_users
-                || tenancy.is_meant_for_another(login)
+                || login.is_meant_for_another_tenant()
         }
         AuthMethod::Jwt | AuthMethod::Http | AuthMethod::Postgres => true,
     })
@@ -214,7 +214,7 @@ fn decoy_hashes(name: &UserName, login: &Login, policy: &Policy) -> Option<Vec<P
     if let Some((neighbour, _)) = first_from(name.as_str()).or_else(|| first_from("")) {
         return Some(policy.passwords(neighbour).cloned().collect());
     }
-    if !login.tenancy.is_meant_for_another(login) {
+    if !login.is_meant_for_another_tenant() {
         return None;
     }
     // A quick refusal would tell which tenants exist and have users.

@@ -40,6 +40,12 @@ impl Login {
         self.user_name.is_some() || self.password.is_some()
     }
 
+    pub(crate) fn is_meant_for_another_tenant(&self) -> bool {
+        let user_name = self.user_name.as_deref().unwrap_or_default();
+        self.tenancy
+            .is_meant_for_another(user_name, self.password.is_some())
+    }
+
     /// The refusal for a denied login. It does not reveal which authenticator denied it.
     pub(crate) const fn denial(&self) -> Refusal {
         if self.has_credentials() {

@@ -5,7 +5,6 @@ use quorate_model::ids::TenantId;
 use serde_json::Value;
 
 use crate::error::Refusal;
-use crate::login::Login;
 
 /// What is known of a client's tenant before its credentials are checked.
 #[derive(Clone, Default)]
@@ -72,13 +71,12 @@ impl Tenancy {
 
     /// Whether the login seems to be meant for another tenant than the one it would get if its
     /// credentials were ignored. That tenant may have been deleted, or its name mistyped.
-    pub(crate) fn is_meant_for_another(&self, login: &Login) -> bool {
-        let user_name = login.user_name.as_deref().unwrap_or_default();
+    pub(crate) fn is_meant_for_another(&self, user_name: &str, has_password: bool) -> bool {
         let (named, _) = self.tenants.split_login(user_name);
         if !named.is_default() {
             return named != self.tenant();
         }
-        let has_prefix = login.password.is_some() && user_name.contains(TenantName::SEPARATOR);
+        let has_prefix = has_password && user_name.contains(TenantName::SEPARATOR);
         has_prefix && self.tenants.are_in_use() && self.tenant().is_default()
     }
 

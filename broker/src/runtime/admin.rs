@@ -320,12 +320,11 @@ impl BrokerAdmin {
     /// Returns up to `limit` matching subscriptions per reactor, and their total number.
     pub async fn subscribers(
         &self,
-        tenant: TenantId,
         selector: SubscriptionSelector,
         limit: usize,
     ) -> (Vec<SubscriptionReport>, usize) {
         let found = self
-            .inspect(move |tables| tables.subscribers(tenant, &selector, limit))
+            .inspect(move |tables| tables.subscribers(&selector, limit))
             .await;
         let total = found.iter().map(|(_, total)| total).sum();
         (
@@ -656,22 +655,16 @@ impl Tables<'_> {
 
     fn subscribers(
         &self,
-        tenant: TenantId,
         selector: &SubscriptionSelector,
         limit: usize,
     ) -> (Vec<SubscriptionReport>, usize) {
-        // Any other selector is qualified, which spares visiting the session of each subscriber.
-        let spans_tenants = selector.is_for_object();
-        let is_in_tenant = |addr: SessionAddr| {
-            !spans_tenants || self.sessions[addr.session].session.client_id().tenant() == tenant
-        };
         let mut addresses = BTreeSet::new();
         let mut total = 0;
         self.shared
             .router
             .read()
             .for_each_selected(selector, |addr| {
-                if addr.reactor == self.reactor && is_in_tenant(addr) {
+                if addr.reactor == self.reactor {
                     total += 1;
                     if addresses.len() < limit {
                         addresses.insert(addr);

@@ -308,7 +308,7 @@ fn subscriptions_are_listed_and_counted_until_they_end() {
     assert_eq!(admin.subscription_count(), 4);
 
     let list = |selector| {
-        let query = admin.subscribers(TenantId::DEFAULT, selector, 10);
+        let query = admin.subscribers(selector, 10);
         let (reports, total) = block_on_timeout(TEST_TIMEOUT, query).unwrap();
         assert_eq!(reports.len(), total);
         let lines = reports.iter().map(|report| {

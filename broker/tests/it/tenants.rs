@@ -2,7 +2,7 @@
 //! tests inside a tenant.
 
 use quorate_model::access::TenantSettings;
-use quorate_model::access::command::Edit;
+use quorate_model::access::command::{AccessCommand, Edit};
 use quorate_model::access::{
     Action, Permission, Rule, RuleTopic, TenantEdit, TenantName, TenantState,
 };
@@ -15,7 +15,8 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version::V5;
 
 use crate::support::{
-    Client, TestBroker, last_will, message, open_client, tcp_listener, tenants, wait_until,
+    Client, TestBroker, last_will, message, open_client, persistent_connect, tcp_listener, tenants,
+    wait_until,
 };
 
 const OPTIONS: SubscriptionOptions = SubscriptionOptions::from_qos(QoS::AtMostOnce);
@@ -147,22 +148,23 @@ fn prefix_of_a_tenant_cannot_be_forged() {
 }
 
 #[test]
-fn name_that_the_prefix_makes_too_long_is_refused() {
+fn prefix_shortens_no_topic_and_makes_a_long_group_invalid() {
     let broker = Tenants::start();
+    broker.0.control_plane.enable_message_log();
     let longest = "x".repeat(65_535);
-    let mut client = broker.client(ACME, "meter");
-    let reason = client.publish_for_reason(&message(&longest, QoS::AtLeastOnce, b""));
-    assert_eq!(reason, ReasonCode::TopicNameInvalid);
-    let reasons = client.subscribe(&[(&longest, OPTIONS)]);
-    assert_eq!(reasons, [ReasonCode::TopicFilterInvalid]);
-    let reasons = client.unsubscribe(&[&longest]);
-    assert_eq!(reasons, [ReasonCode::NoSubscriptionExisted]);
+    let mut client = broker.connect(ACME, &persistent_connect(V5, "meter"));
+    client.subscribe_to(&longest, QoS::AtLeastOnce);
     let connect = Connect {
-        will: Some(last_will(&longest, QoS::AtMostOnce, b"")),
+        will: Some(last_will(&longest, QoS::AtLeastOnce, b"offline")),
         ..Connect::new(V5, "other")
     };
-    let reason = broker.open(ACME).try_connect(&connect);
-    assert_eq!(reason, ReasonCode::TopicNameInvalid.byte());
+    broker.connect(ACME, &connect).close_without_disconnect();
+    client.expect_and_ack(&longest, b"offline");
+    let group = format!("{:x<65535}", "$share/g/");
+    let reasons = client.subscribe(&[(&group, OPTIONS)]);
+    assert_eq!(reasons, [ReasonCode::TopicFilterInvalid]);
+    let reasons = client.unsubscribe(&[&group]);
+    assert_eq!(reasons, [ReasonCode::NoSubscriptionExisted]);
 }
 
 #[test]
@@ -170,7 +172,11 @@ fn rules_and_bans_apply_to_one_tenant() {
     let broker = Tenants::start();
     let own_topics = RuleTopic::filter("devices/${clientid}").unwrap();
     let rule = Rule::new(Permission::Allow, Action::All, own_topics);
-    tenants::edit(&broker.0.control_plane, Edit::add_rule(id(ACME), rule, 0));
+    let add = AccessCommand::Edit(Edit::add_rule(id(ACME), rule, 0));
+    broker
+        .0
+        .control_plane
+        .commit_now(Command::Access(Box::new(add)));
     for (tenant, subject) in [(DEFAULT, "client:old"), (GLOBEX, "address:127.0.0.0/8")] {
         broker.0.control_plane.commit(Command::Ban {
             subject: BanSubject::in_tenant(id(tenant), subject).unwrap(),

@@ -156,7 +156,7 @@ impl Policy {
         };
         let removed = usize::from(previous.is_some());
         self.update_counts(tenant, |counts| {
-            counts.users = counts.users + added - removed
+            counts.users = counts.users + added - removed;
         });
     }
 

@@ -127,11 +127,11 @@ impl Policy {
             }
             PolicyChange::OldPasswordSet(name, old) => self.set_old_password(name, old),
             PolicyChange::Revoked(tenant, revision, rule) => {
-                self.revocations.record(tenant, revision, *rule)
+                self.revocations.record(tenant, revision, *rule);
             }
             PolicyChange::RevocationsDated(revision) => self.revocations.date(revision),
             PolicyChange::RevokedUserSet(name, revoked) => {
-                self.set_revoked_user(name, revoked.map(|revoked| *revoked))
+                self.set_revoked_user(name, revoked.map(|revoked| *revoked));
             }
             PolicyChange::PasswordResetSet(name, Some(revision)) => {
                 self.password_resets.insert(name, revision);

@@ -102,6 +102,7 @@ pub enum SyntaxError {
 impl ObjectFilter {
     /// `filter` is a result of [`stored_filter`], for a client of `tenant`.
     pub fn parse(tenant: TenantId, filter: &str) -> Result<Self, SyntaxError> {
+        let filter = tenant::plain(filter);
         if let Some(rest) = filter.strip_prefix(QUEUE_PREFIX) {
             let (level, topics) = split_optional(rest, '/');
             let (name, delivery_topic) = match level.strip_suffix(SHARE_MARK) {
@@ -138,13 +139,14 @@ pub fn stored_filter(subscribed: TopicFilter) -> TopicFilter {
     };
     let topics = tenant::plain(topics);
     // Both forms have the same length and wildcards.
-    let stored = TopicFilter::new(format!("{QUEUE_PREFIX}{name}{SHARE_MARK}/{topics}"));
+    let plain = format!("{QUEUE_PREFIX}{name}{SHARE_MARK}/{topics}");
+    let stored = TopicFilter::in_tenant(subscribed.tenant(), &plain);
     stored.unwrap_or_else(|error| panic!("the stored form of {subscribed} is invalid: {error}"))
 }
 
 /// The filter as its client has written it: the inverse of [`stored_filter`], without the tenant.
 pub fn subscribed_filter(stored: &TopicFilter) -> Cow<'_, str> {
-    if let Some(rest) = stored.as_str().strip_prefix(QUEUE_PREFIX)
+    if let Some(rest) = tenant::plain(stored.as_str()).strip_prefix(QUEUE_PREFIX)
         && let Some((level, topics)) = rest.split_once('/')
         && let Some(name) = level.strip_suffix(SHARE_MARK)
     {
@@ -160,9 +162,10 @@ impl DeliveryTopic {
         if self == Self::Original {
             return Cow::Borrowed(original);
         }
-        match split_after_name(filter.as_str()) {
+        let filter = tenant::plain(filter.as_str());
+        match split_after_name(filter) {
             Some((prefix, _)) => Cow::Owned([prefix, original].concat()),
-            None => Cow::Borrowed(filter.as_str()),
+            None => Cow::Borrowed(filter),
         }
     }
 }

@@ -67,15 +67,6 @@ pub enum SubscriptionSelector {
 }
 
 impl SubscriptionSelector {
-    /// Whether it can select subscriptions to streams or queues, whose filters are the same in all
-    /// tenants.
-    pub fn is_for_object(&self) -> bool {
-        match self {
-            Self::Matching(topic) => object_topic(topic.as_str()).is_some(),
-            Self::Exactly(filter) => filter.is_for_object(),
-        }
-    }
-
     pub fn selects(&self, filter: &TopicFilter) -> bool {
         match self {
             Self::Matching(topic) => filter.matches(topic),

@@ -10,6 +10,7 @@
 //! Session, epoch and packet ID form the [`PublishId`] of a QoS 2 message. The body is a
 //! [`Record`](crate::message_log::Record).
 
+use crate::tenant::MAX_STORED_TOPIC_BYTES;
 use std::num::NonZeroU32;
 
 use crate::ids::{Epoch, Revision, SessionId};
@@ -22,6 +23,8 @@ const ID_BYTES: usize = 18;
 /// Flag: the message carries a [`PublishId`]. Only QoS 2 messages do.
 const HAS_ID: u8 = 0b01;
 const HAS_ADDRESSEES: u8 = 0b10;
+/// Flag: the 17th bit of the topic's length, which the prefix of a tenant can need.
+const HAS_LONG_TOPIC: u8 = 0b100;
 
 /// One message, borrowed from its encoded form or about to be encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,10 +65,14 @@ impl MessageWriter {
     /// Appends `message` to the buffer.
     ///
     /// # Panics
-    /// If the length of the topic exceeds `u16::MAX` or that of another part exceeds `u32::MAX`.
+    /// If the length of the topic exceeds [`MAX_STORED_TOPIC_BYTES`] or that of another part exceeds `u32::MAX`.
     pub fn add(&mut self, message: &StoredMessage<'_>) {
         let filters = message.filters.as_str();
-        let topic_len: u16 = length_field(message.topic.len());
+        assert!(
+            message.topic.len() <= MAX_STORED_TOPIC_BYTES,
+            "the topic is too long to encode"
+        );
+        let topic_len = message.topic.len() as u16;
         let filters_len: u32 = length_field(filters.len());
         let body_len: u32 = length_field(message.body.len());
         let addressees = message.addressees.as_bytes();
@@ -75,6 +82,9 @@ impl MessageWriter {
         }
         if !addressees.is_empty() {
             flags |= HAS_ADDRESSEES;
+        }
+        if usize::from(topic_len) < message.topic.len() {
+            flags |= HAS_LONG_TOPIC;
         }
         self.bytes.push(flags);
         self.bytes.extend_from_slice(&topic_len.to_le_bytes());
@@ -141,11 +151,15 @@ pub fn read_messages(
 /// Decodes the first message and returns it with its encoded length.
 fn decode_first(bytes: &[u8]) -> Option<(StoredMessage<'_>, usize)> {
     let (header, bytes) = bytes.split_first_chunk::<HEADER_BYTES>()?;
-    let topic_bytes = usize::from(u16::from_le_bytes([header[1], header[2]]));
+    let flags = header[0];
+    let high_byte = u8::from(flags & HAS_LONG_TOPIC != 0);
+    let topic_bytes = u32::from_le_bytes([header[1], header[2], high_byte, 0]) as usize;
+    if topic_bytes > MAX_STORED_TOPIC_BYTES {
+        return None;
+    }
     let filters_bytes = u32::from_le_bytes([header[3], header[4], header[5], header[6]]) as usize;
     let body_bytes = u32::from_le_bytes([header[7], header[8], header[9], header[10]]) as usize;
-    let flags = header[0];
-    let (id, mut bytes, id_bytes) = match flags & !HAS_ADDRESSEES {
+    let (id, mut bytes, id_bytes) = match flags & !(HAS_ADDRESSEES | HAS_LONG_TOPIC) {
         0 => (None, bytes, 0),
         HAS_ID => {
             let (session, bytes) = bytes.split_first_chunk::<8>()?;

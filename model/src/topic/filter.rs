@@ -53,11 +53,10 @@ impl TopicFilter {
         Self(Arc::from("\u{1}"))
     }
 
-    /// Validates the filter that `tenant` knows as `plain`, and qualifies its pattern. A
-    /// subscription to a stream or queue is not routed, and stays as it is.
+    /// Validates the filter that `tenant` knows as `plain`, and qualifies its pattern.
     pub fn in_tenant(tenant: TenantId, plain: &str) -> Result<Self, TopicFilterError> {
         check(plain)?;
-        if tenant.is_default() || object_topic(plain).is_some() {
+        if tenant.is_default() {
             return Ok(Self(plain.into()));
         }
         let (group, pattern) = split_before_pattern(plain);
@@ -69,7 +68,6 @@ impl TopicFilter {
         Self::stored(tenant::pattern_for_all(self.pattern()))
     }
 
-    /// A subscription to a stream or queue does not show its tenant, which is that of its client.
     pub fn tenant(&self) -> TenantId {
         TenantId::of(self.pattern())
     }
@@ -221,7 +219,8 @@ fn check(filter: &str) -> Result<(), TopicFilterError> {
 }
 
 fn check_stored(filter: &str) -> Result<(), TopicFilterError> {
-    text::check(filter)?;
+    // The name of a group is encoded with a 16-bit length, so there the tenant's prefix counts.
+    text::check_stored(filter)?;
     let Some(shared) = strip_share_prefix(filter) else {
         return check_pattern(filter);
     };

@@ -41,7 +41,7 @@ fn check_stored(topic: &str) -> Result<(), TopicNameError> {
     if topic.is_empty() {
         return Err(TopicNameError::Empty);
     }
-    text::check(topic)?;
+    text::check_stored(topic)?;
     let wildcard = topic.char_indices().find(|(_, c)| matches!(c, '+' | '#'));
     match wildcard {
         Some((at, wildcard)) => Err(TopicNameError::Wildcard { wildcard, at }),

@@ -33,12 +33,13 @@ pub fn reserved_prefix(topic: &str) -> Option<&'static str> {
     prefixes.find(|prefix| topic.starts_with(prefix))
 }
 
-/// For a subscription to a stream or queue, its leading `$stream/NAME` or `$queue/NAME`. ACL rules
-/// apply to that topic.
+/// For a subscription to a stream or queue, its leading `$stream/NAME` or `$queue/NAME`, after the
+/// prefix of any tenant. ACL rules apply to that topic.
 #[inline]
 pub fn object_topic(filter: &str) -> Option<&str> {
-    let stream = filter.strip_prefix(STREAM_PREFIX);
-    let rest = stream.or_else(|| filter.strip_prefix(QUEUE_PREFIX))?;
+    let plain = tenant::plain(filter);
+    let stream = plain.strip_prefix(STREAM_PREFIX);
+    let rest = stream.or_else(|| plain.strip_prefix(QUEUE_PREFIX))?;
     let name_len = rest.find(['/', '@']).unwrap_or(rest.len());
     let prefix_len = filter.len() - rest.len();
     Some(&filter[..prefix_len + name_len])

@@ -184,11 +184,15 @@ impl Backend for Gateway {
         matches!(self.node.cluster, ClusterHandle::Replicant(_)) && head.uri.path() == PUBLISH_PATH
     }
 
-    fn is_confined(&self, key: &Secret) -> bool {
+    fn may_be_confined(&self, key: &Secret) -> bool {
         let mut is_confined = false;
         self.node.cluster.view(|view| {
             let stored = fingerprint(key).and_then(|presented| view.api_key(presented.id));
-            is_confined = stored.is_some_and(|stored| !stored.tenant().is_default());
+            is_confined = match stored {
+                Some(stored) => !stored.tenant().is_default(),
+                // A tenant's revoked key must fail, rather than act on the default tenant.
+                None => view.policy().tenants().are_in_use(),
+            };
         });
         is_confined
     }

@@ -59,7 +59,7 @@ EXAMPLES = {
     "drop_session": {"client": "~spare"},
     "import_declarations": '[[stream]]\nname = "~all"\ntopics = ["~plant/#"]\nmax_bytes = "1MB"',
     "import_rules": "user ~bob\ntopic readwrite ~plant/#\npattern readwrite #\n",
-    "import_users": "~imported-<n>:secret\n",
+    "import_users": f"~imported-<n>:$6${'A' * 16}${'A' * 86}==\n",
     "kick": {"id": "~meter-1"},
     "kick_client_by_query": {"id": "~meter-2"},
     "poll_topic_tree": {"filter": "~#", "expanded": ["~plant"]},
@@ -109,10 +109,11 @@ class Operation:
 
     def rank(self):
         """Reads come first, and an operation on one entry before one that removes all of them."""
-        takes_letter = "dead-letters/{id}" in self.path
+        takes_message = "dead-letters/{id}" in self.path or "delayed/{id}" in self.path
         is_delete = self.method == "DELETE"
         depth = self.path.count("/")
-        return (not self.is_read, self.name in LAST, not takes_letter, is_delete, -depth)
+        lateness = LAST.index(self.name) if self.name in LAST else -1
+        return (not self.is_read, lateness, not takes_message, is_delete, -depth)
 
     def value(self, name):
         return VALUES.get(f"{self.resource} {name}", VALUES.get(name))

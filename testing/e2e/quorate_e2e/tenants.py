@@ -209,12 +209,13 @@ class Tenant:
 
         work = f"{prefix}work/#"
         create("streams", "history", f"{prefix}plant/#")
+        create("streams", "archive", f"{prefix}plant/#")
         create("queues", "jobs", work, max_attempts=1, ack_timeout="100ms", prefetch=DEAD_LETTERS)
         create("sinks", "export", work, url=f"{rejecting_url}/{self.canary}")
         options = {"local_prefix": "forbidden/", "loop_guard": "false"}
         options |= {"username": self.login("alice"), "password": mqtt.PASSWORD}
         create("sources", "feed", work, url=f"mqtt://{HOST}:{self.node.mqtt_port}", options=options)
-        reader = {"name": f"{prefix}reader", "stream": f"{prefix}history", "url": rejecting_url}
+        reader = {"name": f"{prefix}reader", "stream": f"{prefix}archive", "url": rejecting_url}
         self.api.post("/sinks", reader | {"max_bytes": "2MB"})
         self.api.post(f"/sinks/{prefix}reader/pause")
         schema = {"name": f"{prefix}readings", "descriptor_set": descriptor_set(self.canary)}

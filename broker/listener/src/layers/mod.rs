@@ -181,7 +181,7 @@ impl Layers {
         self.client_names.as_deref()
     }
 
-    pub(crate) fn peer_certificates(&self) -> Option<&[CertificateDer<'static>]> {
+    pub fn peer_certificates(&self) -> Option<&[CertificateDer<'static>]> {
         self.tls.as_ref()?.peer_certificates()
     }
 

@@ -13,7 +13,7 @@ use super::error::CertificateError;
 use super::expiry::Expiry;
 use super::load::{LoadedTls, load};
 use super::revocation::Revocations;
-use crate::layers::Layers;
+use rustls::pki_types::CertificateDer;
 
 #[derive(Debug)]
 pub struct ReloadableTls {
@@ -69,14 +69,13 @@ impl ReloadableTls {
         self.revocations.read().contains_any(&client.chain)
     }
 
-    /// The key hashes of the CAs above the certificate of a client with these `layers`, from the
-    /// root down. This verifies signatures. `None` if the CAs in force do not accept it.
+    /// The key hashes of the CAs above the certificate of a client, from the root down.
+    /// `chain` is what it has sent over TCP. This verifies signatures. `None` if the CAs in force do not accept it.
     pub fn authorities_of(
         &self,
         client: &ClientNames,
-        layers: Option<&Layers>,
+        chain: Option<&[CertificateDer<'static>]>,
     ) -> Option<Vec<[u8; 32]>> {
-        let chain = layers.and_then(Layers::peer_certificates);
         let chain = chain.unwrap_or(&client.quic_certificates);
         let authorities = Arc::clone(&self.authorities.lock());
         authorities.above(chain, UnixTime::now())

@@ -15,7 +15,7 @@ use data_encoding::BASE64;
 use quorate_auth::scram::{self, Step};
 use quorate_auth::{Certificate, Login, Progress, Refusal, Tenancy, Verdict};
 use quorate_conf::CertificateName;
-use quorate_listener::ClientNames;
+use quorate_listener::{ClientNames, Layers};
 use quorate_model::access::{Policy, UserName};
 use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::codec::frame::Frame;
@@ -668,7 +668,8 @@ fn tenancy(shared: &Shared, connection: &Connection, policy: &Policy) -> Result<
     };
     let mut authorities = Vec::new();
     if policy.tenants().are_in_use() {
-        let verified = tls.authorities_of(names, connection.layers());
+        let chain = connection.layers().and_then(Layers::peer_certificates);
+        let verified = tls.authorities_of(names, chain);
         authorities = verified.ok_or(Refusal::StaleCertificate)?;
     }
     let config = listener.config();

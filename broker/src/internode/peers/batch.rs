@@ -20,10 +20,13 @@
 //! ```
 //!
 //! Sizes are in bytes. Integers are little-endian, and strings and byte arrays are length-prefixed.
+//! A topic that the prefix of its tenant makes too long is written as an empty one, and then as 4+n.
 //! A *group* is a shared subscription that the receiver is to deliver the message to. The
 //! *publisher hash* is a hash of the publisher's client ID (0 if there is none), by which the
 //! receiver may choose the group's member.
 
+use quorate_model::tenant::MAX_STORED_TOPIC_BYTES;
+use quorate_model::text::MAX_TEXT_BYTES;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -215,8 +218,12 @@ impl BatchWriter {
         flags |= if groups.len() > 0 { FLAG_HAS_GROUPS } else { 0 };
         flags |= hops.min(MAX_HOPS) << HOPS_SHIFT;
         bytes.push(flags);
-        // MQTT limits every string, including the topic, to a 16-bit length.
-        put_u16_prefixed(bytes, message.topic.as_bytes());
+        if message.topic.len() <= MAX_TEXT_BYTES {
+            put_u16_prefixed(bytes, message.topic.as_bytes());
+        } else {
+            put_u16_prefixed(bytes, &[]);
+            put_u32_prefixed(bytes, message.topic.as_bytes());
+        }
         put_u32_prefixed(bytes, message.properties);
         put_u32_prefixed(bytes, message.payload);
         if expires {
@@ -452,6 +459,13 @@ impl<'a> Reader<'a> {
         })
     }
 
+    #[cold]
+    fn read_long_topic(&mut self) -> Option<&'a str> {
+        let topic = str::from_utf8(self.read_bytes().ok()?).ok()?;
+        let lengths = MAX_TEXT_BYTES + 1..=MAX_STORED_TOPIC_BYTES;
+        lengths.contains(&topic.len()).then_some(topic)
+    }
+
     fn read_position(&mut self) -> Result<TailPosition, BatchError> {
         Ok(TailPosition {
             shard: self.read_u8()?,
@@ -468,9 +482,9 @@ impl<'a> Reader<'a> {
             2 => QoS::ExactlyOnce,
             _ => return Err(BatchError::InvalidFlags(flags)),
         };
-        let topic = self.read_str()?;
+        let mut topic = self.read_str()?;
         if topic.is_empty() {
-            return Err(BatchError::EmptyTopic);
+            topic = self.read_long_topic().ok_or(BatchError::EmptyTopic)?;
         }
         let properties = self.read_bytes()?;
         let payload = self.read_bytes()?;

@@ -252,7 +252,7 @@ impl Contests {
         if self.bytes >= MAX_BYTES {
             return;
         }
-        let Ok(topic) = TopicName::new(topic) else {
+        let Ok(topic) = TopicName::stored(topic) else {
             return;
         };
         let contest = Contest {

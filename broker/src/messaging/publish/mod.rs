@@ -21,7 +21,6 @@ mod plan;
 mod tail_queries;
 
 use quorate_model::tenant;
-use quorate_model::text::MAX_TEXT_BYTES;
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -212,14 +211,13 @@ impl PublishHandler<'_> {
             Ok(split) => split,
             Err(reason) => return self.reject_topic(session, inbound, reason),
         };
+        if tenant::is_qualified(topic) {
+            return self.reject_topic(session, inbound, ReasonCode::TopicNameInvalid);
+        }
         let tenant = self.sessions[session].access.identity().tenant;
         let mut buffer = mem::take(&mut self.publishes.topic);
         let stored = tenant.qualify_topic_in(topic, &mut buffer);
-        if tenant::is_qualified(topic) || stored.len() > MAX_TEXT_BYTES {
-            self.reject_topic(session, inbound, ReasonCode::TopicNameInvalid);
-        } else {
-            self.publish_inbound(session, inbound, stored, due);
-        }
+        self.publish_inbound(session, inbound, stored, due);
         self.publishes.topic = buffer;
     }
 

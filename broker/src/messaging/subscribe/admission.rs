@@ -113,7 +113,7 @@ fn check_client_limits(
     shared: &Shared,
 ) -> Result<(), ClientLimit> {
     let limits = shared.limits.get();
-    let bytes = filter.as_str().len();
+    let bytes = filter.plain().len();
     let max_shapes = shared.limits.key(|mqtt| mqtt.max_filter_shapes) as usize;
     let limit = if filters.len() >= limits.max_subscriptions {
         "mqtt.max_subscriptions"

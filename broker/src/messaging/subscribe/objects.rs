@@ -45,7 +45,7 @@ impl Default for Seeks {
 
 /// A queue's consumer is granted QoS 1 whatever it asks for, because QoS 0 would lose jobs.
 pub(super) fn granted_qos(filter: &TopicFilter, requested: QoS) -> QoS {
-    if filter.as_str().starts_with(QUEUE_PREFIX) {
+    if filter.plain().starts_with(QUEUE_PREFIX) {
         QoS::AtLeastOnce
     } else {
         requested.min(QoS::AtLeastOnce)

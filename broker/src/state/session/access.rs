@@ -237,6 +237,10 @@ impl SessionAccess {
     /// stream or queue, whose topic the subscription's filter says nothing about.
     #[inline]
     pub(crate) fn may_receive(&self, id: &ClientId, topic: &str, target: &Target) -> bool {
+        // Release 0.3 accepted any names, so a stored session can have those of another tenant.
+        if !self.identity.tenant.owns(topic) {
+            return false;
+        }
         let must_check = self.checks_deliveries || !target.source.is_ordinary();
         if !must_check || self.restrictions.is_none() {
             return true;

@@ -1,6 +1,7 @@
 //! A memory-efficient sorted set of the topic filters to which one session is subscribed, with the
 //! totals that the limits apply to.
 
+use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::mem;
@@ -39,7 +40,7 @@ pub(crate) fn group_cost(filter: &TopicFilter) -> usize {
 #[derive(Debug)]
 pub(crate) struct FilterSet {
     filters: Filters,
-    /// The total length of all filters, in bytes.
+    /// The total length of all filters in their plain form, in bytes.
     bytes: usize,
     /// The sum of `route_bytes` over all filters, which is also charged to `account`.
     route_bytes: u64,
@@ -162,7 +163,7 @@ impl FilterSet {
     /// Adds `filter` unless it is already present.
     pub(crate) fn insert(&mut self, filter: TopicFilter) {
         if self.filters.insert(filter.clone()) {
-            self.bytes += filter.as_str().len();
+            self.bytes += filter.plain().len();
             self.set_route_bytes(self.route_bytes + route_bytes(&filter) as u64);
             if let Some(account) = &self.account {
                 account.add_filter(&filter);
@@ -177,7 +178,7 @@ impl FilterSet {
     pub(crate) fn remove(&mut self, filter: &TopicFilter) -> bool {
         let was_present = self.filters.remove(filter);
         if was_present {
-            self.bytes -= filter.as_str().len();
+            self.bytes -= filter.plain().len();
             self.set_route_bytes(self.route_bytes - route_bytes(filter) as u64);
             if let Some(account) = &self.account {
                 account.remove_filter(filter);
@@ -222,13 +223,19 @@ impl FilterSet {
 
     /// Returns the shared subscription filters.
     pub(crate) fn shared(&self) -> impl Iterator<Item = &TopicFilter> {
-        self.with_prefix(SHARE_PREFIX)
+        self.with_prefix(Cow::Borrowed(SHARE_PREFIX))
     }
 
     /// Returns the subscriptions to queues and streams.
     pub(crate) fn for_objects(&self) -> impl Iterator<Item = &TopicFilter> {
-        self.with_prefix(QUEUE_PREFIX)
-            .chain(self.with_prefix(STREAM_PREFIX))
+        // All filters of a session have the same tenant.
+        let tenant = self
+            .iter()
+            .next()
+            .map(TopicFilter::tenant)
+            .unwrap_or_default();
+        self.with_prefix(tenant.qualify_topic(QUEUE_PREFIX))
+            .chain(self.with_prefix(tenant.qualify_topic(STREAM_PREFIX)))
     }
 
     pub(crate) fn has_objects(&self) -> bool {
@@ -236,14 +243,14 @@ impl FilterSet {
     }
 
     /// These filters are adjacent in the sort order.
-    fn with_prefix(&self, prefix: &'static str) -> impl Iterator<Item = &TopicFilter> {
+    fn with_prefix(&self, prefix: Cow<'static, str>) -> impl Iterator<Item = &TopicFilter> {
         let (vec_iter, tree_iter) = match &self.filters {
             Filters::Sorted(filters) => {
-                let first = filters.partition_point(|filter| filter.as_str() < prefix);
+                let first = filters.partition_point(|filter| filter.as_str() < &*prefix);
                 (Some(filters[first..].iter()), None)
             }
             Filters::Tree(filters) => {
-                let range = (Bound::Included(prefix), Bound::Unbounded);
+                let range = (Bound::Included(&*prefix), Bound::Unbounded);
                 (None, Some(filters.range::<str, _>(range)))
             }
         };
@@ -251,7 +258,7 @@ impl FilterSet {
             .into_iter()
             .flatten()
             .chain(tree_iter.into_iter().flatten());
-        from_first.take_while(move |filter| filter.as_str().starts_with(prefix))
+        from_first.take_while(move |filter| filter.as_str().starts_with(&*prefix))
     }
 }
 

@@ -271,7 +271,7 @@ impl State {
         let mut deliveries = Vec::new();
         for stored in &self.messages {
             let offset = stored.offset;
-            let topic = TopicName::new(stored.topic.as_str()).unwrap();
+            let topic = TopicName::stored(stored.topic.as_str()).unwrap();
             let count = deliveries.len();
             for (index, (filter, group)) in (0..).zip(&mut self.groups) {
                 let is_unassigned =
@@ -315,7 +315,7 @@ impl State {
         ];
         let mut batch = MessageBatchWriter::default();
         for stored in &self.messages {
-            let topic = TopicName::new(stored.topic.as_str()).unwrap();
+            let topic = TopicName::stored(stored.topic.as_str()).unwrap();
             let mut is_needed = false;
             for ((client, next), progress) in read.sessions.iter().zip(&mut progress) {
                 let reader = ReaderId::Session(client.clone());

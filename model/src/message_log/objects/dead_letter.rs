@@ -1,5 +1,6 @@
 //! The dead letters of a source. They are its only messages, and are pending from the start.
 
+use crate::tenant;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::rows::{Failure, Pending, message_size};
@@ -37,7 +38,7 @@ impl DeadLetter {
         let mut messages = MessageWriter::default();
         let mut rows = Vec::with_capacity(batch.len());
         for letter in batch {
-            let fits = u16::try_from(letter.topic.len()).is_ok()
+            let fits = u16::try_from(tenant::plain(&letter.topic).len()).is_ok()
                 && letter.reason.len() <= Failure::MAX_REASON_BYTES;
             require(fits, "a dead letter's topic or reason is too long")?;
             let message = StoredMessage {

@@ -112,8 +112,8 @@ pub trait Backend: Send + Sync + 'static {
         false
     }
 
-    /// Whether `key` is one of a tenant. It need not be valid.
-    fn is_confined(&self, _key: &Secret) -> bool {
+    /// Whether `key` is, or may have been, that of a tenant.
+    fn may_be_confined(&self, _key: &Secret) -> bool {
         false
     }
 
@@ -150,6 +150,8 @@ pub struct AdminService {
     tenancy: Arc<Tenancy>,
     backend: Arc<dyn Backend>,
     imports: Arc<Semaphore>,
+    /// Tenants control the pace of their uploads, so they cannot take the permits of `imports`.
+    confined_imports: Arc<Semaphore>,
     changes: Arc<Semaphore>,
 }
 
@@ -161,6 +163,7 @@ impl AdminService {
             tenancy: Arc::new(tenancy),
             backend,
             imports: Arc::new(Semaphore::new(MAX_CONCURRENT_IMPORTS)),
+            confined_imports: Arc::new(Semaphore::new(MAX_CONCURRENT_IMPORTS)),
             changes: Arc::new(Semaphore::new(MAX_CONCURRENT_CHANGES)),
         }
     }
@@ -203,7 +206,12 @@ impl AdminService {
         }
         let mut import_permit = None;
         if is_import(&head) {
-            let Ok(permit) = self.imports.try_acquire() else {
+            let identity = head.extensions.get::<Identity>();
+            let imports = match identity.and_then(|identity| identity.tenant.as_ref()) {
+                Some(_) => &self.confined_imports,
+                None => &self.imports,
+            };
+            let Ok(permit) = imports.try_acquire() else {
                 discard_body(body);
                 let reason = "other imports are in progress";
                 return Err(HttpError::too_many_requests(reason, Duration::from_secs(5)));
@@ -295,7 +303,7 @@ impl AdminService {
             Peer::Socket => {
                 // Whoever presents a tenant's key means to act in that tenant.
                 let key = bearer_token(&head.headers).filter(|_| !is_public(head));
-                key.is_some_and(|key| self.backend.is_confined(&key))
+                key.is_some_and(|key| self.backend.may_be_confined(&key))
                     || self.backend.needs_key_on_socket(head)
             }
             Peer::Tcp(_) => !is_public(head),

@@ -92,7 +92,7 @@ pub(in crate::admin) async fn local_subscribers(
     query: &SubscriberQuery,
 ) -> Result<SubscriberList, Problem> {
     let (selector, limit) = parse(tenant, query)?;
-    let (reports, total) = node.broker()?.subscribers(tenant, selector, limit).await;
+    let (reports, total) = node.broker()?.subscribers(selector, limit).await;
     let to_info = |report: &SubscriptionReport| SubscriberInfo {
         client: report.client.plain().to_owned(),
         node: Some(node.config.node.name.to_string()),

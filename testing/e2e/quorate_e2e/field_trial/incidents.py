@@ -367,8 +367,12 @@ def stolen_login(trial):
 @abuse
 def tenant_flood(trial):
     """A tenant exceeds all its quotas with the fleet's client IDs and topics, and is deleted."""
-    with Archive(trial) as archive, trial.harm(alarm=None), NoisyTenant(trial) as tenant:
-        archive.withstand(lambda: tenant.flood(2 * ABUSE_SECONDS))
+    # The tenant's own sessions lose their backlog.
+    dropping = [Alarm("messages_dropped")]
+    with Archive(trial) as archive, trial.harm(alarm=None, side_alarms=dropping):
+        with NoisyTenant(trial) as tenant:
+            archive.withstand(lambda: tenant.flood(2 * ABUSE_SECONDS))
+        trial.wait_until("no alarm is active", lambda: not trial.alarms())
 
 
 @sink_incident

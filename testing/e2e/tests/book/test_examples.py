@@ -35,6 +35,10 @@ def test_clients(reader):
     reader.follow("guides/clients.md")
 
 
+def test_tenants(reader):
+    reader.follow("guides/tenants.md")
+
+
 def test_streams_and_queues(reader):
     # These pages share a cluster and its message IDs.
     for page in ["streams", "queues", "delayed-publish", "manage-streams-and-queues"]:

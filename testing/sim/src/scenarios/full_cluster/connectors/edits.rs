@@ -26,7 +26,7 @@ use crate::scenarios::full_cluster::Process;
 use crate::scenarios::full_cluster::event::{Observation, RuleEvent};
 
 pub(super) fn set_rule(spec: &mut ObjectSpec, number: u64) -> Option<()> {
-    let filter = spec.topics.first()?.as_str();
+    let filter = spec.topics.first()?.plain().into_owned();
     let sql = format!("SELECT {number} AS rule_number FROM \"{filter}\"");
     spec.connector_mut()?.sql = Some(sql);
     Some(())
