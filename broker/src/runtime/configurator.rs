@@ -114,7 +114,12 @@ impl Configurator {
         let policy = self.shared.policy.get();
         let was_private = |listener: &Settings| !old.chain(listener).allows_anonymous(&policy);
         new.listeners.iter().find(|listener| {
-            let explicit = listener.common.allow_anonymous.or(new.auth.allow_anonymous);
+            // The cluster-wide value does not open the listener of a tenant.
+            let inherited = new
+                .auth
+                .allow_anonymous
+                .filter(|_| listener.common.tenant.is_none());
+            let explicit = listener.common.allow_anonymous.or(inherited);
             if explicit.is_some() || !new.chain(listener).allows_anonymous(&policy) {
                 return false;
             }

@@ -4,7 +4,6 @@
 //! To show that a message is not delivered, a test sends an allowed one after it on the same path,
 //! and expects that one first.
 
-use quorate_model::ids::TenantId;
 use std::num::NonZeroU16;
 use std::ops::Deref;
 use std::sync::LazyLock;
@@ -14,11 +13,10 @@ use quorate_broker::{BrokerConfig, ControlPlane, Metrics, ServingLease};
 use quorate_conf::DenyAction;
 use quorate_model::access::command::{AccessCommand, Edit};
 use quorate_model::access::{
-    Action, NameMatcher, PasswordHash, Permission, Rule, RuleId, RuleTopic, UserName,
+    Action, NameMatcher, PasswordHash, Permission, Rule, RuleId, RuleTopic,
 };
-use quorate_model::cluster::ban::{Ban, BanSubject};
+use quorate_model::cluster::ban::Ban;
 use quorate_model::retained::QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
-use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
 use quorate_mqtt::packet::{Acknowledgement, Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode::{self, NotAuthorized};
@@ -27,7 +25,7 @@ use tokio::time::Instant;
 
 use crate::support::{
     Client, EVERY_QOS, TEST_TIMEOUT, TestBroker, VERSIONS, last_will, message, persistent_connect,
-    retained_message, to_packet_id, wait_until,
+    retained_message, tenants, to_packet_id, wait_until,
 };
 
 const PASSWORD: &[u8] = b"pencil";
@@ -70,7 +68,7 @@ impl Cluster {
     }
 
     fn add_rule(&self, rule: Rule, priority: i32) -> RuleId {
-        let edit = AccessCommand::Edit(Edit::AddRule { rule, priority });
+        let edit = AccessCommand::Edit(Edit::add_rule(self.tenant, rule, priority));
         let command = Command::Access(Box::new(edit));
         let done = Box::new(|result: Result<_, _>| assert!(result.is_ok()));
         self.control_plane.propose(vec![command], done);
@@ -78,7 +76,7 @@ impl Cluster {
         (self.control_plane).view(&mut |view| {
             id = view
                 .policy()
-                .rules_of(TenantId::DEFAULT)
+                .rules_of(self.tenant)
                 .last()
                 .map(|rule| rule.id)
         });
@@ -112,7 +110,7 @@ impl Cluster {
 
     fn add_user(&self, name: &str, is_superuser: bool) {
         self.edit(Edit::AddUser {
-            name: UserName::new(name).unwrap(),
+            name: tenants::user(name),
             password: HASH.clone(),
             is_superuser,
             replace: true,
@@ -120,7 +118,7 @@ impl Cluster {
     }
 
     fn remove_user(&self, name: &str) {
-        let name = UserName::new(name).unwrap();
+        let name = tenants::user(name);
         self.edit(Edit::RemoveUser { name });
     }
 
@@ -354,7 +352,7 @@ fn will_of_a_banned_client_is_not_published() {
     let mut watcher = cluster.watcher("#");
     let mut banned = cluster.connect(&with_will("will", Connect::new(V5, "banned")));
     cluster.control_plane.commit(Command::Ban {
-        subject: "client:banned".parse().unwrap(),
+        subject: tenants::ban_subject("client:banned"),
         ban: Ban {
             reason: String::new(),
             until: None,
@@ -752,7 +750,7 @@ fn removal_deletes_the_session_and_password_change_keeps_it() {
     ann.expect_nothing_pending();
 
     cluster.edit(Edit::UpdateUser {
-        name: UserName::new("ann").unwrap(),
+        name: tenants::user("ann"),
         password: quorate_auth::password::hash(b"rubber").ok(),
         is_superuser: None,
     });
@@ -775,7 +773,7 @@ fn dropping_by_user_disconnects_its_sessions_and_frees_their_client_ids() {
     let mut connected = cluster.connect(&connect("eve", "connected"));
     cluster.expect_refusal(&connect("ann", "offline"), NotAuthorized);
 
-    let user = UserName::new("eve").unwrap();
+    let user = tenants::user("eve");
     cluster.control_plane.commit(Command::DropSessions { user });
     connected.expect_disconnect(ReasonCode::AdministrativeAction);
     wait_until(|| cluster.metrics().sessions.load(Ordering::Relaxed) == 0);
@@ -895,11 +893,7 @@ fn ban_disconnects_the_clients_that_it_matches() {
         cluster.add_user(user, false);
         cluster.log_in(user)
     });
-    let subjects = [
-        BanSubject::User("ann".to_owned()),
-        BanSubject::Client(ClientId::new("bob").unwrap()),
-        BanSubject::Address("127.0.0.0/8".parse().unwrap()),
-    ];
+    let subjects = ["user:ann", "client:bob", "address:127.0.0.0/8"].map(tenants::ban_subject);
     for (index, subject) in subjects.into_iter().enumerate() {
         let ban = Ban {
             reason: "a test".to_owned(),

@@ -74,6 +74,7 @@ fn missing_replies_stop_the_broker_with_a_panic() {
 }
 
 fn assert_broker_panics(control_plane: FaultyControlPlane) {
+    // This ignores `TEST_IN_TENANT`, because the stub's view has no tenants.
     let broker = Broker::start(TestBroker::default_config(), Arc::new(control_plane)).unwrap();
     assert!(broker.is_serving());
     let mut client = open_client(broker.addresses()[0], Version::V5);

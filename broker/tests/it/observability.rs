@@ -5,9 +5,7 @@ use std::num::NonZeroU16;
 use quorate_broker::{TraceEvent, TraceFilter, TraceKind};
 use quorate_model::access::command::{AccessCommand, Edit};
 use quorate_model::access::{Action, Permission, Rule, RuleTopic};
-use quorate_model::ids::TenantId;
 use quorate_model::retained::QoS::{self, AtLeastOnce, AtMostOnce};
-use quorate_model::session::client_id::ClientId;
 use quorate_model::session::report::SubscriptionSelector;
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
@@ -18,7 +16,9 @@ use quorate_mqtt::version::Version::V5;
 use quorate_test_support::wait::block_on_timeout;
 
 use crate::support::users::{broker_with_users, connect_as};
-use crate::support::{Client, TEST_TIMEOUT, TestBroker, message, persistent_connect, wait_until};
+use crate::support::{
+    Client, TEST_TIMEOUT, TestBroker, message, persistent_connect, tenants, wait_until,
+};
 
 const DEVICE_EVENTS: &str = "$SYS/brokers/+/clients/device/+";
 
@@ -38,7 +38,7 @@ fn field<'a>(json: &'a str, name: &str) -> Option<&'a str> {
 
 fn add_rule(broker: &TestBroker, permission: Permission, filter: &str) {
     let rule = Rule::new(permission, Action::All, RuleTopic::filter(filter).unwrap());
-    let edit = AccessCommand::Edit(Edit::AddRule { rule, priority: 0 });
+    let edit = AccessCommand::Edit(Edit::add_rule(broker.tenant, rule, 0));
     let command = Command::Access(Box::new(edit));
     let control_plane = &*broker.control_plane;
     let done = Box::new(|result: Result<_, _>| assert!(result.is_ok()));
@@ -48,8 +48,9 @@ fn add_rule(broker: &TestBroker, permission: Permission, filter: &str) {
 /// Starts a trace, or returns all its events so far.
 fn trace(broker: &TestBroker, client: Option<&str>, topic: Option<&str>) -> Vec<TraceEvent> {
     let filter = TraceFilter {
-        tenant: TenantId::DEFAULT,
-        client: client.map(|client| ClientId::new(client).unwrap()),
+        tenant: broker.tenant,
+        client: client.map(tenants::client_id),
+        // A trace takes a plain filter.
         topic: topic.map(|topic| TopicFilter::new(topic).unwrap()),
         messages_only: false,
     };
@@ -74,7 +75,7 @@ fn admin_publish(
     payload: &[u8],
 ) -> Result<bool, ReasonCode> {
     let admin = broker.broker().admin();
-    let topic = TopicName::new(topic).unwrap();
+    let topic = TopicName::in_tenant(broker.tenant, topic).unwrap();
     let properties = PublishProperties {
         content_type: Some("text/plain"),
         ..PublishProperties::default()
@@ -141,11 +142,11 @@ fn epochs_order_the_events_and_each_disconnect_has_its_reason() {
         let expected = [(epoch, None), (epoch, Some(reason.to_owned()))];
         assert_eq!(pair, expected, "{events:?}");
     }
-    let device = ClientId::new("device").unwrap();
+    let device = tenants::client_id("device");
     let recent = broker
         .broker()
         .admin()
-        .disconnects(TenantId::DEFAULT, Some(&device), 10);
+        .disconnects(broker.tenant, Some(&device), 10);
     let oldest_first = recent.iter().rev().map(|entry| entry.cause.name());
     assert_eq!(oldest_first.collect::<Vec<_>>(), reasons);
 }
@@ -154,7 +155,8 @@ fn epochs_order_the_events_and_each_disconnect_has_its_reason() {
 fn statistics_behave_like_retained_messages_and_are_sent_when_they_change() {
     const COUNT: &str = "$SYS/broker/count";
     const VERSION: &str = "$SYS/broker/version";
-    let broker = TestBroker::start();
+    // No other tenant has `$SYS/broker/`.
+    let broker = TestBroker::in_default_tenant(|_| {});
     let set = |count: &str| {
         let values = [(VERSION, "v"), (COUNT, count)];
         let values = values.map(|(topic, value)| (topic.to_owned(), value.to_owned()));
@@ -216,7 +218,7 @@ fn client_trace_shows_packets_and_decisions_but_no_password() {
     ];
     assert_traced(&events, &expected);
     for event in &events {
-        assert_eq!(event.client.as_ref().unwrap().as_str(), "device");
+        assert_eq!(event.client, Some(tenants::client_id("device")));
         let payload = event.payload.clone().unwrap_or_default().0;
         let text = format!("{event:?} {}", String::from_utf8_lossy(&payload));
         assert!(!text.contains("pencil") && !text.contains("guessed"));
@@ -240,7 +242,7 @@ fn topic_trace_shows_why_a_message_was_dropped() {
     wait_until(|| events().iter().any(is_drop));
     let dropped = events().into_iter().find(is_drop).unwrap();
     assert_eq!(dropped.detail, "too_large");
-    assert_eq!(dropped.client.unwrap().as_str(), "small");
+    assert_eq!(dropped.client, Some(tenants::client_id("small")));
     assert_eq!(dropped.payload, Some((vec![0; 256], 1_000)));
     for event in events() {
         assert_eq!(event.topic.as_deref(), Some("a/b"));
@@ -312,16 +314,16 @@ fn subscriptions_are_listed_and_counted_until_they_end() {
         let (reports, total) = block_on_timeout(TEST_TIMEOUT, query).unwrap();
         assert_eq!(reports.len(), total);
         let lines = reports.iter().map(|report| {
-            let client = &report.client;
-            let filter = &report.subscription.filter;
+            let client = report.client.plain();
+            let filter = report.subscription.filter.plain();
             format!("{client} {filter} {}", report.is_connected)
         });
         let mut lines: Vec<_> = lines.collect();
         lines.sort();
         lines
     };
-    let exactly = |text: &str| SubscriptionSelector::Exactly(TopicFilter::new(text).unwrap());
-    let matching = SubscriptionSelector::Matching(TopicName::new("a/b").unwrap());
+    let exactly = |text: &str| SubscriptionSelector::Exactly(tenants::filter(text));
+    let matching = SubscriptionSelector::Matching(tenants::topic("a/b"));
     let expected = [
         "member $share/g/a/+ true",
         "offline a/b false",

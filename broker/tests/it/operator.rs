@@ -7,14 +7,13 @@ use quorate_broker::ControlPlane;
 use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::ids::Timestamp;
 use quorate_model::retained::QoS;
-use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use crate::support::users::{broker_with_users, connect_as};
-use crate::support::{TestBroker, VERSIONS, retained_message, to_packet_id};
+use crate::support::{TestBroker, VERSIONS, retained_message, tenants, to_packet_id};
 
 fn retained_count(broker: &TestBroker) -> usize {
     let mut count = 0;
@@ -138,11 +137,7 @@ fn banned_client_id_user_or_address_is_refused() {
     // Ban expiry times, in milliseconds since the Unix epoch. A ban without one is permanent.
     let past = 1_000;
     let far_future = u64::MAX / 2;
-    let subjects = [
-        BanSubject::Client(ClientId::new("mallory").unwrap()),
-        BanSubject::User("alice".to_owned()),
-        BanSubject::Address("127.0.0.1".parse().unwrap()),
-    ];
+    let subjects = ["client:mallory", "user:alice", "address:127.0.0.1"].map(tenants::ban_subject);
     for version in VERSIONS {
         let alice = connect_as(version, "alice-client", "alice", "pencil");
         let bob = connect_as(version, "bob-client", "bob", "rubber");

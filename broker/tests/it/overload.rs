@@ -9,14 +9,13 @@ use quorate_broker::{Condition, Health, MemoryUsage, Monitor};
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::LogAlarm;
 use quorate_model::retained::QoS;
-use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
 use quorate_mqtt::packet::{Connect, Packet, Publish, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    TestBroker, encode_all, message, persistent_connect, retained_message, wait_until,
+    TestBroker, encode_all, message, persistent_connect, retained_message, tenants, wait_until,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -30,7 +29,7 @@ fn health(broker: &TestBroker) -> &Health {
 }
 
 fn inflight_messages(broker: &TestBroker, client: &str) -> u64 {
-    let clients = vec![ClientId::new(client).unwrap()];
+    let clients = vec![tenants::client_id(client)];
     let admin = broker.broker().admin();
     let reports = admin.describe(clients, false);
     let runtime = tokio::runtime::Builder::new_current_thread().build();

@@ -20,13 +20,13 @@ use quorate_mqtt::version::Version;
 
 use crate::support::{
     Client, TestBroker, encode_all, last_will, message, persistent_connect, retained_message,
-    wait_until,
+    tenants, wait_until,
 };
 
 const ID: &str = "device";
 
 fn client_id() -> ClientId {
-    ClientId::new(ID).unwrap()
+    tenants::client_id(ID)
 }
 
 fn broker() -> TestBroker {

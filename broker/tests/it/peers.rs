@@ -22,8 +22,6 @@ use quorate_model::state::change::Change;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
-use quorate_model::topic::filter::TopicFilter;
-use quorate_model::topic::name::TopicName;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::packet::{Connect, Packet, RetainHandling, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
@@ -37,7 +35,7 @@ use tokio::time::Instant;
 
 use crate::support::{
     Client, LocalControlPlane, SHORT_TIMEOUT, TEST_TIMEOUT, TestBroker, clean_start_connect,
-    connect_client, last_will, message, numbered_message, open_client, retained_message,
+    connect_client, last_will, message, numbered_message, open_client, retained_message, tenants,
     wait_until,
 };
 
@@ -95,6 +93,7 @@ fn opening_frame() -> Vec<u8> {
 /// Encodes a batch frame (kind 1) that holds one QoS 0 message without properties. It uses lane 0;
 /// a lane is a sequence of batches that is delivered in order.
 fn batch_frame(sequence: u64, topic: &str, payload: &[u8]) -> Vec<u8> {
+    let topic = tenants::stored(topic);
     let mut bytes = vec![1, 0];
     bytes.extend(sequence.to_le_bytes());
     // The message: flags, topic, the length of the (empty) properties, and payload.
@@ -112,11 +111,23 @@ fn start_member() -> (Broker, Arc<LocalControlPlane>, Peers) {
     start_member_with(TestBroker::default_config())
 }
 
-fn start_member_with(config: BrokerConfig) -> (Broker, Arc<LocalControlPlane>, Peers) {
+fn start_member_with(mut config: BrokerConfig) -> (Broker, Arc<LocalControlPlane>, Peers) {
+    tenants::move_listeners(&mut config);
     let peers = Peers::default();
     let control_plane = Arc::new(LocalControlPlane::new());
     let broker = Broker::start_with_peers(config, control_plane.clone(), peers.clone()).unwrap();
+    tenants::create_under_test(&control_plane);
+    control_plane.view(&mut |view| peers.access_changed(view));
     (broker, control_plane, peers)
+}
+
+/// Expires the lease. A tenant may have been suspended meanwhile, so in a cluster with tenants a
+/// fenced node accepts QoS 0 messages only during an outage.
+fn fence_and_let_qos_0_flow(peers: &Peers) {
+    if !tenants::under_test().is_default() {
+        peers.report_outage(Instant::now() + TEST_TIMEOUT);
+    }
+    peers.set_lease(ServingLease::Expired);
 }
 
 /// The broker checks the lease deadline itself, so it needs no notification even after a long
@@ -221,7 +232,7 @@ fn expired_lease_delays_suback_and_qos_2_but_answers_pings() {
     let [mut first, mut second] =
         ["first", "second"].map(|id| connect_client(broker.addresses()[0], id));
     first.subscribe_to("t", QoS::ExactlyOnce);
-    peers.set_lease(ServingLease::Expired);
+    fence_and_let_qos_0_flow(&peers);
     control_plane.pause_commits();
     let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
     second.send_subscribe(1, &[("t", options)]);
@@ -321,7 +332,7 @@ async fn qos_1_member_is_refused_while_its_group_spans_nodes_and_cannot_be_logge
     let control_plane = &cluster.control_plane;
     control_plane.enable_message_log();
     control_plane.add_remote_node();
-    let filter = TopicFilter::new(GROUP).unwrap();
+    let filter = tenants::filter(GROUP);
     control_plane.commit_as_remote(Command::AddGroupRoute { filter, user: None });
     control_plane.commit(Command::SetQuotas(Quotas {
         session_bytes: 1,
@@ -344,7 +355,7 @@ async fn qos_1_member_is_refused_while_its_group_spans_nodes_and_cannot_be_logge
     control_plane.commit(Command::SetQuotas(Quotas::DEFAULT));
     control_plane.release_watermark();
     second.subscribe_to(GROUP, QoS::AtLeastOnce);
-    let group = TopicFilter::new(GROUP).unwrap();
+    let group = tenants::filter(GROUP);
     assert!(control_plane.read(|state| state.group_cursor(&group, 0).is_some()));
 }
 
@@ -395,7 +406,7 @@ async fn changes_behind_a_withheld_publish_are_refused_and_qos_0_flows() {
         let cluster = TestCluster::with_config(config.clone());
         let mut client = cluster.client("client", true);
         client.subscribe_to("kept", QoS::AtMostOnce);
-        cluster.peers.set_lease(ServingLease::Expired);
+        fence_and_let_qos_0_flow(&cluster.peers);
         client.send_publish(&numbered_message(7, "other", qos, b"x"));
         send_subscribe(&mut client, "refused");
         client.send_unsubscribe(&["kept"]);
@@ -423,7 +434,7 @@ async fn qos_0_does_not_wait_for_an_unsuback_on_a_fenced_node() {
     for topic in ["removed", "kept"] {
         client.publish_and_ping(&message(topic, QoS::AtMostOnce, b"queued"));
     }
-    cluster.peers.set_lease(ServingLease::Expired);
+    fence_and_let_qos_0_flow(&cluster.peers);
     client.expect_message("kept", b"queued");
     client.send_publish(&message("kept", QoS::AtMostOnce, b"later"));
     client.expect_message("kept", b"later");
@@ -491,7 +502,7 @@ async fn flood_for_an_unresponsive_node_blocks_no_publisher() {
     let cluster = TestCluster::start();
     let control_plane = &cluster.control_plane;
     control_plane.add_remote_node();
-    let filter = TopicFilter::new("remote").unwrap();
+    let filter = tenants::filter("remote");
     control_plane.commit_as_remote(Command::AddRoute { filter });
     let [mut flooder, mut publisher, mut subscriber] =
         ["flooder", "publisher", "subscriber"].map(|id| cluster.client(id, false));
@@ -522,7 +533,7 @@ async fn flood_for_an_unresponsive_node_blocks_no_publisher() {
 fn retain_command(payload: &[u8]) -> Command {
     Command::Retain {
         publisher: None,
-        topic: TopicName::new("t").unwrap(),
+        topic: tenants::topic("t"),
         message: Message {
             qos: QoS::AtMostOnce,
             payload: payload.to_vec(),
@@ -647,7 +658,7 @@ async fn fenced_node_checks_forwarded_messages_against_the_rules_that_it_missed(
     let cluster = TestCluster::start();
     let add_rule = |permission, topic, priority| {
         let rule = Rule::new(permission, Action::All, topic);
-        let edit = AccessCommand::Edit(Edit::AddRule { rule, priority });
+        let edit = AccessCommand::Edit(Edit::add_rule(tenants::under_test(), rule, priority));
         let command = Command::Access(Box::new(edit));
         cluster
             .control_plane

@@ -4,17 +4,17 @@
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::{LogAlarm, Record};
 use quorate_model::retained::QoS;
-use quorate_model::session::client_id::ClientId;
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
-use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::packet::{Acknowledgement, Connect, LastWill, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::users::{broker_with_users, connect_as, mosquitto_hash};
-use crate::support::{Client, TestBroker, message, persistent_connect, to_packet_id, wait_until};
+use crate::support::users::{broker_with_principals, connect_as, mosquitto_hash};
+use crate::support::{
+    Client, TestBroker, message, persistent_connect, tenants, to_packet_id, wait_until,
+};
 
 fn broker_with_log() -> TestBroker {
     let broker = TestBroker::start();
@@ -270,7 +270,7 @@ fn addressed_message_is_delivered_after_the_node_id_has_changed() {
 
 #[test]
 fn qos_2_will_with_too_many_addressees_for_the_log_is_delivered_directly() {
-    let (broker, users) = broker_with_users(true);
+    let (broker, users) = broker_with_principals();
     broker.control_plane.enable_message_log();
     let mut subscriber = broker.watcher("t");
     let long_name = "g".repeat(60_000);
@@ -326,7 +326,7 @@ fn qos_2_message_is_not_logged_if_the_cluster_refuses_to_retain_it() {
     publisher.publish(&last);
     let logged = broker.control_plane.log.messages();
     let topics: Vec<&str> = logged.messages().map(|logged| logged.topic).collect();
-    assert_eq!(topics, ["a", "c"]);
+    assert_eq!(topics, ["a", "c"].map(tenants::stored));
 }
 
 #[test]
@@ -344,7 +344,7 @@ fn log_skips_a_group_that_became_logged_while_a_message_waited() {
     member.expect_and_ack("t", b"x");
 
     cluster.add_remote_node();
-    let filter = TopicFilter::new("$share/g/t").unwrap();
+    let filter = tenants::filter("$share/g/t");
     cluster.commit_as_remote(Command::AddGroupRoute { filter, user: None });
     cluster.resume_commits();
 
@@ -354,7 +354,7 @@ fn log_skips_a_group_that_became_logged_while_a_message_waited() {
         .messages()
         .flat_map(|logged| logged.addressees.iter());
     let groups: Vec<&str> = addressees.filter_map(|addressee| addressee.group).collect();
-    assert_eq!(groups, ["$share/g/t"]);
+    assert_eq!(groups, [tenants::filter("$share/g/t").as_str()]);
 }
 
 /// The message is addressed to this node because of the other subscriber.
@@ -466,7 +466,7 @@ fn refusing_backlog_gets_wills_until_its_reserve_is_used_up() {
             ..Connect::new(Version::V5, "device")
         });
     };
-    let refusal = LogAlarm::RefusedFilter(TopicFilter::new("status").unwrap());
+    let refusal = LogAlarm::RefusedFilter(tenants::filter("status"));
     control_plane.commit(Command::RaiseAlarm(refusal));
     publish_will(b"stored");
     other.expect_and_ack("status", b"stored");
@@ -481,7 +481,10 @@ fn refusing_backlog_gets_wills_until_its_reserve_is_used_up() {
         .map(|logged| logged.filters.filters().count());
     assert!(counts.eq([2, 1]));
     let author = Record::decode(messages[0].body).unwrap().author;
-    assert_eq!(author.client_id, Some("device"));
+    assert_eq!(
+        author.client_id,
+        Some(tenants::client_id("device").as_str())
+    );
 }
 
 /// Otherwise the cores would take a bridge that only publishes for a consumer that falls behind.
@@ -494,7 +497,7 @@ fn cursor_passes_the_messages_that_no_local_suppresses() {
         ..SubscriptionOptions::from_qos(QoS::AtLeastOnce)
     };
     bridge.subscribe(&[("#", options)]);
-    let reader = ReaderId::Session(ClientId::new("bridge").unwrap());
+    let reader = ReaderId::Session(tenants::client_id("bridge"));
     let cursor = || {
         let sessions = broker.control_plane.read(ClusterState::sessions_snapshot);
         let (_, position) = sessions.positions(&reader, 0).next().unwrap();

@@ -11,9 +11,10 @@ use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::users::{broker_with_users, connect_as};
+use crate::support::users::{broker_with_principals, connect_as};
 use crate::support::{
-    Client, TestBroker, last_will, message, persistent_connect, retained_message, wait_until,
+    Client, TestBroker, last_will, message, persistent_connect, retained_message, tenants,
+    wait_until,
 };
 
 fn requests(filters: &[String]) -> Vec<(&str, SubscriptionOptions)> {
@@ -46,7 +47,8 @@ fn rejections(broker: &TestBroker, resource: Resource) -> u64 {
 
 #[test]
 fn colluding_clients_cannot_add_unbounded_shapes_or_block_ordinary_filters() {
-    let broker = TestBroker::start();
+    // The clients of any other tenant count as one principal.
+    let broker = TestBroker::in_default_tenant(|_| {});
     let mut clients = Vec::new();
     for (number, expected) in [64, 64, 64, 38, 1].into_iter().enumerate() {
         let mut client = broker.client(Version::V5, &format!("attacker-{number}"));
@@ -71,7 +73,7 @@ fn colluding_clients_cannot_add_unbounded_shapes_or_block_ordinary_filters() {
 
 #[test]
 fn clients_of_one_principal_leave_complex_shapes_to_others() {
-    let (broker, _users) = broker_with_users(true);
+    let (broker, _users) = broker_with_principals();
     let connect = |id: &str, user: &str, password: &str| {
         broker.connect(&connect_as(Version::V5, id, user, password))
     };
@@ -146,7 +148,7 @@ fn long_filters_of_subscribers_do_not_get_a_publisher_refused() {
 
 #[test]
 fn overlapping_groups_cost_their_principal_and_not_the_publisher() {
-    let (broker, _users) = broker_with_users(true);
+    let (broker, _users) = broker_with_principals();
     broker.control_plane.enable_message_log();
     let name = "x".repeat(60_000);
     let long = |id: &str| [0, 1, 2, 3, 4].map(|n| format!("$share/{id}-{n}{name}/#"));
@@ -193,7 +195,7 @@ fn large_packet_is_granted_up_to_the_limit_on_subscriptions() {
 
 #[test]
 fn clients_of_one_principal_share_its_part_of_the_routes() {
-    let (broker, _users) = broker_with_users(true);
+    let (broker, _users) = broker_with_principals();
     broker.control_plane.commit(Command::SetQuotas(Quotas {
         route_bytes: 1_000_000,
         ..Quotas::DEFAULT
@@ -214,8 +216,10 @@ fn clients_of_one_principal_share_its_part_of_the_routes() {
 #[test]
 fn route_that_the_cluster_rejects_is_reported_as_a_quota() {
     let broker = TestBroker::start();
+    // A route is charged twice for its stored filter.
+    let prefix_bytes = tenants::stored("").len() as u64;
     broker.control_plane.commit(Command::SetQuotas(Quotas {
-        route_bytes: 200,
+        route_bytes: 200 + 2 * prefix_bytes,
         ..Quotas::DEFAULT
     }));
     let mut client = broker.client(Version::V5, "client");

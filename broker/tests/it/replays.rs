@@ -1,13 +1,13 @@
 //! Tests of replays: bulk deliveries that the broker spreads over time. These are the retained
 //! messages after a SUBSCRIBE, and the retransmissions after a reconnect.
 
-use quorate_broker::Broker;
+use quorate_broker::{Broker, ControlPlane, Peers};
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    Client, TestBroker, message, open_client, persistent_connect, retained_message,
+    Client, TestBroker, message, open_client, persistent_connect, retained_message, tenants,
 };
 
 fn broker_with_window_of_32() -> TestBroker {
@@ -141,7 +141,12 @@ fn retained_replay_resumes_from_the_checkpoint() {
 /// Stops `broker`, and runs `check` on the client's connection to another one.
 fn move_session(mut broker: TestBroker, connect: &Connect<'_>, check: impl FnOnce(&mut Client)) {
     broker.drain();
-    let second = Broker::start(TestBroker::default_config(), broker.control_plane.clone()).unwrap();
+    let mut config = TestBroker::default_config();
+    tenants::move_listeners(&mut config);
+    let control_plane = &broker.control_plane;
+    let peers = Peers::default();
+    let second = Broker::start_with_peers(config, control_plane.clone(), peers.clone()).unwrap();
+    control_plane.view(&mut |view| peers.access_changed(view));
     let mut client = open_client(second.addresses()[0], Version::V5);
     client.connect(connect);
     check(&mut client);

@@ -11,13 +11,12 @@ use std::time::Duration;
 use quorate_broker::ControlPlane;
 use quorate_model::retained::{Message, QoS, RetainedOwner};
 use quorate_model::state::command::Command;
-use quorate_model::topic::name::TopicName;
 use quorate_mqtt::packet::{Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    Client, TestBroker, persistent_connect, retained_message, to_packet_id, wait_until,
+    Client, TestBroker, persistent_connect, retained_message, tenants, to_packet_id, wait_until,
 };
 
 /// Sends a SUBSCRIBE with packet ID 1, without waiting for the SUBACK.
@@ -74,7 +73,7 @@ fn stale_retained_message_is_not_sent_after_newer_live_one() {
 
 /// Retains `payload` on `t`, or clears it, as a client of another node would.
 fn foreign_write(payload: &[u8]) -> Command {
-    let topic = TopicName::new("t").unwrap();
+    let topic = tenants::topic("t");
     if payload.is_empty() {
         return Command::ClearRetained {
             topic,
@@ -138,7 +137,7 @@ fn lingering_update_commits_by_itself_and_spares_a_later_value_of_another_writer
     let broker = TestBroker::start();
     let control_plane = &broker.control_plane;
     let mut device = broker.client(Version::V5, "device");
-    let topic = TopicName::new("t").unwrap();
+    let topic = tenants::topic("t");
     let is_retained = |payload: &[u8]| {
         control_plane
             .read(|state| state.view().retained(&topic).unwrap().message.payload == payload)

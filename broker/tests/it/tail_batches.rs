@@ -14,7 +14,9 @@ use quorate_model::ids::Timestamp;
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, LocalControlPlane, TEST_TIMEOUT, TestBroker, persistent_connect};
+use crate::support::{
+    Client, LocalControlPlane, TEST_TIMEOUT, TestBroker, persistent_connect, tenants,
+};
 
 /// Together, these make three and a half times as many deliveries as one turn allows.
 const SUBSCRIBERS: usize = 128;
@@ -69,11 +71,13 @@ impl Fixture {
     fn start() -> Self {
         let mut config = TestBroker::default_config();
         config.broker.threads = NonZeroU16::new(1);
+        tenants::move_listeners(&mut config);
         let control_plane = Arc::new(LocalControlPlane::new());
         control_plane.enable_message_log();
         let peers = control_plane.peers.clone();
         let wall_clock = || Timestamp::new(1_000);
         let broker = SteppedBroker::start(config, control_plane.clone(), peers, wall_clock);
+        tenants::create_under_test(&control_plane);
         Self {
             broker: Arc::new(Mutex::new(broker.unwrap())),
             control_plane,

@@ -1,5 +1,5 @@
-//! Clients of different tenants with the same names. `.ci/full tenants` also runs the conformance
-//! tests inside a tenant.
+//! Clients of different tenants with the same names. `.ci/full tenants` also runs the other
+//! modules inside a tenant; see `support::tenants`.
 
 use quorate_model::access::TenantSettings;
 use quorate_model::access::command::{AccessCommand, Edit};
@@ -30,7 +30,8 @@ struct Tenants(TestBroker);
 
 impl Tenants {
     fn start() -> Self {
-        let broker = TestBroker::with_config(|config| {
+        // These tests create their own tenants, and compare them with the default one.
+        let broker = TestBroker::in_default_tenant(|config| {
             config.mqtt.allow_control_characters = true;
             for name in ["acme", "globex"] {
                 let mut listener = tcp_listener();

@@ -200,8 +200,8 @@ fn describe_loss(tenant: &TenantInfo) -> String {
     };
     let stored = usage.stored_bytes;
     format!(
-        "{loss}; it has {} connections, {} sessions, {} users, {} rules, {} retained messages, {} \
-         streams, queues, sinks and sources, and {} bytes of waiting and delayed messages",
+        "{loss} (connections: {}, sessions: {}, users: {}, rules: {}, retained messages: {}, \
+         streams, queues, sinks and sources: {}, bytes of waiting and delayed messages: {})",
         usage.connections,
         usage.sessions,
         usage.users,

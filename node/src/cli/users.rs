@@ -117,7 +117,7 @@ pub(super) async fn run(
             } else {
                 output.line(&format!("added user {}", one_line(&created.id)))?;
             }
-            note_first_user(created.first_user, output);
+            note_first_user(created.first_user, &client, output);
             note_unconfirmed(&created.unconfirmed, output);
             Ok(())
         }
@@ -200,7 +200,7 @@ pub(super) async fn run(
                 0 => output.line(&imported)?,
                 replaced => output.line(&format!("{imported}, replacing {replaced}"))?,
             }
-            note_first_user(result.first_user, output);
+            note_first_user(result.first_user, &client, output);
             note_held_back(result.held_back, output);
             note_unconfirmed(&result.unconfirmed, output);
             Ok(())
@@ -221,8 +221,15 @@ async fn update(
     Ok(())
 }
 
-fn note_first_user(is_first: bool, output: &Output) {
-    if is_first {
+fn note_first_user(is_first: bool, client: &AdminClient, output: &Output) {
+    if !is_first {
+        return;
+    }
+    if client.names_tenant() {
+        output.note(
+            "anonymous access has ended in this tenant alone, except where allow_anonymous is true",
+        );
+    } else {
         output.note("anonymous access has ended, except where allow_anonymous is true");
     }
 }

@@ -25,7 +25,7 @@
 //! *publisher hash* is a hash of the publisher's client ID (0 if there is none), by which the
 //! receiver may choose the group's member.
 
-use quorate_model::tenant::MAX_STORED_TOPIC_BYTES;
+use quorate_model::tenant::{self, MAX_STORED_TOPIC_BYTES};
 use quorate_model::text::MAX_TEXT_BYTES;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -484,7 +484,10 @@ impl<'a> Reader<'a> {
         };
         let mut topic = self.read_str()?;
         if topic.is_empty() {
-            topic = self.read_long_topic().ok_or(BatchError::EmptyTopic)?;
+            topic = self.read_long_topic().unwrap_or_default();
+        }
+        if tenant::plain(topic).is_empty() {
+            return Err(BatchError::EmptyTopic);
         }
         let properties = self.read_bytes()?;
         let payload = self.read_bytes()?;

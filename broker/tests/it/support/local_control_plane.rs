@@ -28,7 +28,6 @@ use quorate_model::message_log::{
 use quorate_model::protocol::control::SessionReport;
 use quorate_model::protocol::wire;
 use quorate_model::retained::QoS;
-use quorate_model::session::client_id::ClientId;
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::ClusterState;
 use quorate_model::state::change::Change;
@@ -39,7 +38,7 @@ use quorate_test_support::wait::poll_until;
 use quorate_transport::LogError;
 
 use super::local_log::LocalLog;
-use super::{TEST_TIMEOUT, wait_until};
+use super::{TEST_TIMEOUT, tenants, wait_until};
 
 type PendingProposal = (Vec<Command>, ProposalCallback);
 
@@ -91,7 +90,7 @@ impl LocalControlPlane {
         }]);
     }
 
-    /// Appends the topics and payloads in one write, so that one read returns them all.
+    /// Appends the plain topics and payloads in one write, so that one read returns them all.
     pub(crate) fn append(&self, messages: &[(&str, &[u8])]) {
         let mut writer = MessageWriter::default();
         for &(topic, payload) in messages {
@@ -107,7 +106,7 @@ impl LocalControlPlane {
             };
             writer.add(&StoredMessage {
                 id: None,
-                topic,
+                topic: &tenants::stored(topic),
                 filters: LoggedFor::default(),
                 body: &record.to_bytes(),
                 addressees: Addressees::default(),
@@ -182,7 +181,7 @@ impl LocalControlPlane {
 
     /// Waits until the cluster state records `client` as offline, and returns its session.
     pub(crate) fn wait_for_offline_session(&self, client: &str) -> SessionReport {
-        let reader = ReaderId::Session(ClientId::new(client).unwrap());
+        let reader = ReaderId::Session(tenants::client_id(client));
         let interval = Duration::from_millis(1);
         poll_until("the session is offline", TEST_TIMEOUT, interval, || {
             let log_ranges = [Offset::default()..self.log.next_offset()];

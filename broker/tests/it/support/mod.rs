@@ -7,7 +7,7 @@
 //! - `local_control_plane`: an in-memory stand-in for the replicated cluster state.
 //! - `local_log`: an in-memory stand-in for the log of messages for persistent sessions.
 //! - `packets`: builders for common packets.
-//! - `tenants`: creates tenants, and runs all tests in one if `TEST_IN_TENANT` is set.
+//! - `tenants`: creates tenants, and runs the tests in one if `TEST_IN_TENANT` is set.
 //! - `users`, `scram_client`: stored users and SCRAM authentication.
 
 #![allow(dead_code, unused_imports)]
@@ -39,6 +39,7 @@ pub(crate) use packets::{
 };
 use quorate_broker::{Broker, BrokerConfig};
 use quorate_conf::{HumanDuration, Listener, MqttConfig};
+use quorate_model::ids::TenantId;
 use quorate_model::quota::Quotas;
 use quorate_model::retained::QoS;
 use quorate_model::state::command::Command;
@@ -85,6 +86,8 @@ pub(crate) struct TestBroker {
     pub(crate) control_plane: Arc<LocalControlPlane>,
     /// The address of the first listener.
     pub(crate) address: SocketAddr,
+    /// The tenant of the listeners for which the test names none.
+    pub(crate) tenant: TenantId,
 }
 
 impl TestBroker {
@@ -115,18 +118,29 @@ impl TestBroker {
         let mut config = Self::default_config();
         configure(&mut config);
         tenants::move_listeners(&mut config);
+        let broker = Self::launch(config, tenants::under_test());
+        tenants::create_under_test(&broker.control_plane);
+        broker
+    }
+
+    /// Like [`Self::with_config`], but ignores `TEST_IN_TENANT`. The caller says why.
+    pub(crate) fn in_default_tenant(configure: impl FnOnce(&mut BrokerConfig)) -> Self {
+        let mut config = Self::default_config();
+        configure(&mut config);
+        Self::launch(config, TenantId::DEFAULT)
+    }
+
+    fn launch(config: BrokerConfig, tenant: TenantId) -> Self {
         let control_plane = Arc::new(LocalControlPlane::new());
         let broker =
             Broker::start_with_peers(config, control_plane.clone(), control_plane.peers.clone())
                 .unwrap();
-        if !tenants::under_test().is_default() {
-            tenants::create(&control_plane, tenants::UNDER_TEST);
-        }
         let address = broker.addresses()[0];
         Self {
             broker: Some(broker),
             control_plane,
             address,
+            tenant,
         }
     }
 
@@ -152,7 +166,9 @@ impl TestBroker {
     pub(crate) fn reconfigure(&self, configure: impl FnOnce(&mut BrokerConfig)) {
         let mut config = Self::default_config();
         configure(&mut config);
-        tenants::move_listeners(&mut config);
+        if !self.tenant.is_default() {
+            tenants::move_listeners(&mut config);
+        }
         let errors = self.broker().configurator().apply(&config);
         assert!(errors.is_empty(), "{errors:?}");
     }

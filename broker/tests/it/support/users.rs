@@ -6,12 +6,13 @@ use std::sync::Arc;
 use data_encoding::BASE64;
 use quorate_model::access::command::{AccessCommand, Edit};
 use quorate_model::access::{PasswordHash, UserName};
+use quorate_model::ids::TenantId;
 use quorate_model::state::command::Command;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 use ring::pbkdf2;
 
-use super::{LocalControlPlane, TestBroker, tenants};
+use super::{LocalControlPlane, TestBroker};
 
 /// User names and passwords.
 pub(crate) const USERS: [(&str, &str); 2] = [("alice", "pencil"), ("bob", "rubber")];
@@ -37,6 +38,14 @@ pub(crate) fn broker_with_users(allow_anonymous: bool) -> (TestBroker, Users) {
     (broker, users)
 }
 
+/// Like `broker_with_users(true)`, for tests of the shares of principals. These stay in the default
+/// tenant, because any other counts as one principal.
+pub(crate) fn broker_with_principals() -> (TestBroker, Users) {
+    let broker = TestBroker::in_default_tenant(|config| config.auth.allow_anonymous = Some(true));
+    let users = Users::add_to(&broker);
+    (broker, users)
+}
+
 /// A hash in mosquitto's format. The time to check it is proportional to `iterations`.
 pub(crate) fn mosquitto_hash(password: &str, iterations: u32) -> PasswordHash {
     let salt = b"twelve bytes";
@@ -56,12 +65,18 @@ pub(crate) fn mosquitto_hash(password: &str, iterations: u32) -> PasswordHash {
 }
 
 /// Changes the users of one broker.
-pub(crate) struct Users(Arc<LocalControlPlane>);
+pub(crate) struct Users {
+    control_plane: Arc<LocalControlPlane>,
+    tenant: TenantId,
+}
 
 impl Users {
     /// Adds `USERS`.
     pub(crate) fn add_to(broker: &TestBroker) -> Self {
-        let users = Self(Arc::clone(&broker.control_plane));
+        let users = Self {
+            control_plane: Arc::clone(&broker.control_plane),
+            tenant: broker.tenant,
+        };
         for (name, password) in USERS {
             let hash = quorate_auth::password::hash(password.as_bytes());
             users.set(name, hash.unwrap());
@@ -72,7 +87,7 @@ impl Users {
     /// Adds or replaces a user.
     pub(crate) fn set(&self, name: &str, password: PasswordHash) {
         self.edit(Edit::AddUser {
-            name: UserName::in_tenant(tenants::under_test(), name).unwrap(),
+            name: UserName::in_tenant(self.tenant, name).unwrap(),
             password,
             is_superuser: false,
             replace: true,
@@ -80,12 +95,12 @@ impl Users {
     }
 
     pub(crate) fn remove(&self, name: &str) {
-        let name = UserName::in_tenant(tenants::under_test(), name).unwrap();
+        let name = UserName::in_tenant(self.tenant, name).unwrap();
         self.edit(Edit::RemoveUser { name });
     }
 
     fn edit(&self, edit: Edit) {
         let command = Command::Access(Box::new(AccessCommand::Edit(edit)));
-        self.0.commit(command);
+        self.control_plane.commit(command);
     }
 }

@@ -221,18 +221,17 @@ fn listener_can_demand_both_certificate_and_password() {
 
 #[test]
 fn certificate_enters_the_tenant_of_its_ca_on_every_transport() {
-    if !tenants::under_test().is_default() {
-        return;
-    }
     let ca = TestCa::generate();
     let config = ListenerTls {
         require_tenant_ca: true,
         ..requiring_certificates(&ca)
     };
-    let broker = TestBroker::with_listeners(vec![
+    let listeners = vec![
         stream_listener(Some(config.clone()), None),
         quic_listener(config),
-    ]);
+    ];
+    // The CA must choose the tenant, so the listeners have none.
+    let broker = TestBroker::in_default_tenant(|config| config.listeners = listeners);
     let [tls, quic] = [0, 1].map(|index: usize| broker.broker().addresses()[index]);
     let sensor = certified(&ca, "sensor");
     let connect = Connect::new(Version::V5, "id");

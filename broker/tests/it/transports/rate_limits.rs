@@ -190,7 +190,8 @@ fn principal_that_has_all_connections_makes_room_for_another() {
     let mut limited = tcp_listener();
     limited.common.max_connections = NonZeroU32::new(30).unwrap();
     for (listener, max_descriptors) in [(limited, None), (tcp_listener(), Some(32))] {
-        let broker = TestBroker::with_config(|config| {
+        // The users of any other tenant count as one principal.
+        let broker = TestBroker::in_default_tenant(|config| {
             config.listeners = vec![listener];
             config.max_descriptors = max_descriptors;
             config.auth.allow_anonymous = Some(true);

@@ -59,7 +59,7 @@ pub struct NewUser {
 pub struct UserCreated {
     /// User name.
     pub id: String,
-    /// Whether this is the first user that the cluster has had, which ends anonymous access.
+    /// Whether this is the first user that the tenant has had, which ends its anonymous access.
     pub first_user: bool,
     /// Nodes that are suspended or down, and get the change when they return.
     pub unconfirmed: Vec<String>,
@@ -110,7 +110,7 @@ pub struct UsersImported {
     pub imported: u64,
     /// How many of them replaced a user of the same name.
     pub replaced: u64,
-    /// Whether these are the first users that the cluster has had, which ends anonymous access.
+    /// Whether these are the first users that the tenant has had, which ends its anonymous access.
     pub first_user: bool,
     /// Nodes that are suspended or down, and get the change when they return.
     pub unconfirmed: Vec<String>,

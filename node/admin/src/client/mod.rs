@@ -116,6 +116,10 @@ impl AdminClient {
         self
     }
 
+    pub const fn names_tenant(&self) -> bool {
+        self.tenant.is_some()
+    }
+
     /// Returns a client whose requests may discard messages. See [`Problem::discards`].
     #[must_use]
     pub fn forced(&self) -> Self {
