@@ -15,7 +15,6 @@
 //!
 //! See `docs/design/client-ownership.md` for the protocol and its invariants.
 
-use crate::state::quotas::Holder;
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::atomic::Ordering;
@@ -45,6 +44,7 @@ use crate::messaging::{authorization, delivery, publish, subscribe};
 use crate::shared::Shared;
 use crate::state::connection::{Connection, Connections, PendingConnect, Phase};
 use crate::state::mailbox::ReactorEvent;
+use crate::state::quotas::Holder;
 use crate::state::session::trace_packet;
 use crate::state::session::{PersistentSession, Sessions, qos2_positions};
 use crate::state::turn::{Effect, FILTER_WORK, Timer, Turn};

@@ -116,8 +116,9 @@ pub(crate) enum WillRecipient {
 pub(crate) struct Appender {
     /// Indexed by shard, and grown on demand.
     queues: Vec<AppendQueue>,
-    /// The addressees and readers of the wills that are being written.
-    will_recipients: BTreeMap<PendingAckId, BTreeMap<NodeId, WillRecipient>>,
+    /// The addressees and readers of the wills that are being written, by session shard. A will
+    /// may also be written to object shards, which have no tail to wait for.
+    will_recipients: BTreeMap<(u8, PendingAckId), BTreeMap<NodeId, WillRecipient>>,
     /// For each operation on several shards: how many have yet to answer, and the least outcome.
     joints: BTreeMap<u32, (usize, IdOutcome)>,
     last_joint: u32,
@@ -245,9 +246,11 @@ impl Appender {
     /// a will.
     pub(crate) fn take_will_recipients(
         &mut self,
+        shard: u8,
         ack_id: PendingAckId,
     ) -> BTreeMap<NodeId, WillRecipient> {
-        self.will_recipients.remove(&ack_id).unwrap_or_default()
+        let recipients = self.will_recipients.remove(&(shard, ack_id));
+        recipients.unwrap_or_default()
     }
 
     fn start_joint(&mut self, shards: usize) -> u32 {
@@ -640,7 +643,8 @@ impl AppendHandler<'_> {
             );
             nodes.retain(|node, _| node.is_real_node());
             if !nodes.is_empty() {
-                self.appender.will_recipients.insert(ack_id, nodes);
+                let write = (append.source.shard, ack_id);
+                self.appender.will_recipients.insert(write, nodes);
             }
         }
         let source = append.source;
@@ -1016,6 +1020,22 @@ mod tests {
         queue.mark_ready(first.sequence);
         assert!(queue.pop_ready().is_some() && !queue.is_full());
         assert!(queue.pop_ready().is_some() && queue.bytes == 0);
+    }
+
+    #[test]
+    fn will_awaits_no_reader_of_an_object_shard_that_has_stored_it_first() {
+        let (session_shard, object_shard) = (0, 1);
+        let ack_id = PendingAckId {
+            index: 0,
+            generation: 0,
+        };
+        let readers = BTreeMap::from([(NodeId::new(1), WillRecipient::Reader)]);
+        let mut appender = Appender::default();
+        let write = (session_shard, ack_id);
+        appender.will_recipients.insert(write, readers.clone());
+        let mut take = |shard| appender.take_will_recipients(shard, ack_id);
+        assert!(take(object_shard).is_empty());
+        assert_eq!(take(session_shard), readers);
     }
 
     #[test]

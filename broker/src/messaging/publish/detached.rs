@@ -133,7 +133,7 @@ impl PublishHandler<'_> {
         let mut wills_by_node = BTreeMap::<(NodeId, WillRecipient), Vec<PendingAckId>>::new();
         for waiter in waiters {
             if let LogWaiter::Message(ack_id) = *waiter {
-                for recipient in self.appender.take_will_recipients(ack_id) {
+                for recipient in self.appender.take_will_recipients(shard, ack_id) {
                     wills_by_node.entry(recipient).or_default().push(ack_id);
                 }
             }
