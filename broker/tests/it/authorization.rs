@@ -78,7 +78,7 @@ impl Cluster {
                 .policy()
                 .rules_of(self.tenant)
                 .last()
-                .map(|rule| rule.id)
+                .map(|rule| rule.id);
         });
         id.unwrap()
     }

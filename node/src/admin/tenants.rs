@@ -1,5 +1,7 @@
 //! Tenants: `/api/v1/tenants`. `tenant_deletion` finishes what a delete request begins.
 
+use std::collections::BTreeSet;
+
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -333,8 +335,8 @@ fn updated(
     }
     if let Some(targets) = &request.allowed_targets {
         let ranges = targets.iter().map(|target| target.parse::<Cidr>());
-        let ranges: Result<_, _> = ranges.collect();
-        settings.allowed_targets = ranges.map_err(Problem::usage)?;
+        let ranges: Result<BTreeSet<_>, _> = ranges.collect();
+        settings.allowed_targets = Vec::from_iter(ranges.map_err(Problem::usage)?);
     }
     if let Some(pem) = &request.ca {
         settings.authorities = parse_authorities(pem)?;

@@ -31,8 +31,8 @@ pub(super) enum TenantCommand {
         target: Target,
         #[command(flatten)]
         settings: SettingsArgs,
-        /// Remove all allowed targets
-        #[arg(long, conflicts_with = "allow_target")]
+        /// Remove the allowed targets, except those that --allow-target gives
+        #[arg(long)]
         no_targets: bool,
         /// Remove all CAs
         #[arg(long, conflicts_with = "ca")]
@@ -85,7 +85,7 @@ pub(super) struct SettingsArgs {
     /// Limit on published bytes per second, such as 5MB, or `off`
     #[arg(long, value_name = "SIZE")]
     max_byte_rate: Option<String>,
-    /// Address or range that its sinks and sources may connect to; repeat it to list them all
+    /// Address or range that its sinks and sources may also connect to; can be repeated
     #[arg(long, value_name = "CIDR")]
     allow_target: Vec<String>,
     /// PEM file with the CAs whose client certificates belong to the tenant
@@ -154,7 +154,11 @@ pub(super) async fn run(
         } => {
             let mut request = settings.request()?;
             if no_targets {
-                request.allowed_targets = Some(Vec::new());
+                request.allowed_targets.get_or_insert_default();
+            } else if let Some(targets) = &mut request.allowed_targets {
+                let mut all = client.tenant(&target.name).await?.allowed_targets;
+                all.append(targets);
+                *targets = all;
             }
             if no_ca {
                 request.ca = Some(String::new());
@@ -185,6 +189,16 @@ async fn update(
 ) -> Result<(), Failure> {
     let change = client.update_tenant(&target.name, request);
     let tenant = with_spinner(APPLYING, change, output).await?;
+    let stored_bytes = used(&tenant, |usage| usage.stored_bytes.total);
+    if request.max_stored_bytes.is_some()
+        && let Some((stored_bytes, limit)) = stored_bytes.zip(tenant.quotas.max_stored_bytes)
+        && stored_bytes > limit
+    {
+        output.warning(&format!(
+            "the tenant stores {}, so it cannot add retained messages, sessions or objects",
+            stored(&tenant)
+        ));
+    }
     let text = format!("{verb} tenant {}", tenant.name);
     output.outcome(target.json, &tenant, &text)
 }

@@ -1024,7 +1024,8 @@ mod tests {
 
     #[test]
     fn will_awaits_no_reader_of_an_object_shard_that_has_stored_it_first() {
-        let (session_shard, object_shard) = (0, 1);
+        let session_shard = 0;
+        let object_shard = 1;
         let ack_id = PendingAckId {
             index: 0,
             generation: 0,

@@ -81,7 +81,8 @@ pub(super) fn refusal(cause: RefusalCause) -> Finding {
         ),
         RefusalCause::QuotaExceeded => (
             "A login was refused because a quota was reached",
-            "Remove unused sessions, or raise `mqtt.max_sessions` or the limit under `quotas`.",
+            "Remove unused sessions, or raise `mqtt.max_sessions` or the limit under `quotas`. \
+             A tenant also has the quotas that `quorate tenant show` lists.",
         ),
         RefusalCause::ServerBusy => (
             "A connection was refused because the node was busy or unavailable",
@@ -139,13 +140,15 @@ fn request(failure: RequestFailure) -> Finding {
         RequestFailure::PublishRefused => (
             "publish_refused",
             "Its publishes were refused",
-            "Find what is full with `quorate cluster alarms`, then drain it or raise its limit.",
+            "Find what is full with `quorate cluster alarms`, then drain it or raise its limit. A \
+             tenant also has the quotas that `quorate tenant show` lists.",
         ),
         RequestFailure::PublishNotStored => (
             "publish_not_stored",
             "Messages that it published were not retained or not stored",
             "Find what is full with `quorate cluster alarms`, then drain it or raise its limit. A \
-             client that publishes at QoS 0 is not told.",
+             tenant also has the quotas that `quorate tenant show` lists. A client that publishes \
+             at QoS 0 is not told.",
         ),
         RequestFailure::SubscriptionDenied => (
             "subscription_denied",
