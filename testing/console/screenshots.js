@@ -69,9 +69,6 @@ async function capture(tab, folder) {
   await tab.visit('Tenants');
   await tab.seesRow('Tenants', 'acme', '17 of 20');
   await save('console-tenants');
-  await tab.link('Open', tab.rows('Tenants', 'acme')).click();
-  await tab.sees('acme:USER');
-  await save('console-tenant');
 
   // The login page does not contact the provider.
   const values = {

@@ -81,8 +81,6 @@ pub(crate) const WAKER: Token = Token(usize::MAX);
 const MAX_EVENTS_PER_POLL: usize = 1024;
 /// Non-blocking polls made before writing, so that input arriving meanwhile shares the writes.
 const EXTRA_POLLS_PER_TURN: usize = 2;
-/// Keeps a broadcast going on a reactor that never catches up with its input.
-const MAX_TURNS_WITHOUT_BROADCAST: u8 = 7;
 /// The work of handling a packet, apart from its deliveries, in the units of `Turn::add_work`.
 const PACKET_WORK: usize = 4;
 /// The work of ending a connection and detaching its session.
@@ -145,8 +143,6 @@ pub(crate) struct Reactor {
     is_redispatching: bool,
     /// Group messages that a redispatch has displaced or failed to place. See `redispatch`.
     postponed_redispatches: Vec<Redispatch>,
-    /// The consecutive turns that have left the broadcasts waiting for the sake of input.
-    turns_without_broadcast: u8,
     /// When this reactor found that every reactor had drained or failed.
     all_drained_at: MonotonicTime,
     drain_guard: Option<DrainGuard>,
@@ -211,7 +207,6 @@ impl Reactor {
             interrupted: None,
             is_redispatching: false,
             postponed_redispatches: Vec::new(),
-            turns_without_broadcast: 0,
             all_drained_at: MonotonicTime::NEVER,
             drain_guard: Some(DrainGuard(Arc::clone(&shared))),
             poll,
@@ -266,7 +261,7 @@ impl Reactor {
             self.turn.spend_budget();
         }
         let yielded = self.connections.take_yielded();
-        let mut polled = self.handle_events(events, yielded);
+        self.handle_events(events, yielded);
         self.serve_waiters();
         for _ in 0..EXTRA_POLLS_PER_TURN {
             if self.turn.is_over_budget() {
@@ -276,9 +271,8 @@ impl Reactor {
             if events.is_empty() {
                 break;
             }
-            polled = self.handle_events(events, Vec::new());
+            self.handle_events(events, Vec::new());
         }
-        let may_broadcast = self.may_broadcast(polled);
         self.run_expired_timers();
         self.advance_checkpoints();
         self.advance_departures();
@@ -298,9 +292,7 @@ impl Reactor {
         self.advance_queue_review();
         self.queue_handler().advance();
         self.run_effects();
-        if may_broadcast {
-            self.advance_broadcasts();
-        }
+        self.advance_broadcasts();
         for session in self.delivery.take_overflowed() {
             self.evict(session, Loss::QueueFull);
         }
@@ -308,9 +300,7 @@ impl Reactor {
         // After the checkpoints, because some SUBACKs rely on the barrier to wait for one.
         self.subscriptions.propose_barrier(&mut self.turn);
         self.send_queued();
-        if may_broadcast {
-            self.connections.resume_postponed_writes();
-        }
+        self.connections.resume_postponed_writes();
         // A connection is *dirty* if it has output to write. A write can let its session send more,
         // which makes it dirty again.
         while let Some(dirty) = self.connections.take_dirty() {
@@ -331,18 +321,6 @@ impl Reactor {
             .counters()
             .flush_to(&self.shared.metrics, &self.shared.clock);
         Ok(())
-    }
-
-    /// Whether this turn advances the broadcasts and their writes. After a full poll, more input is
-    /// waiting, and they would delay it and add their acks to it.
-    fn may_broadcast(&mut self, polled: usize) -> bool {
-        let is_behind = polled >= MAX_EVENTS_PER_POLL;
-        if is_behind && self.turns_without_broadcast < MAX_TURNS_WITHOUT_BROADCAST {
-            self.turns_without_broadcast += 1;
-            return false;
-        }
-        self.turns_without_broadcast = 0;
-        true
     }
 
     fn poll(&mut self, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
@@ -422,9 +400,8 @@ impl Reactor {
         is_idle || self.turn.now() >= self.all_drained_at.plus_millis(MAX_DRAIN_WAIT_MS)
     }
 
-    /// `yielded` are the connections that the previous turn left with unhandled input. Returns
-    /// how many sockets were ready.
-    fn handle_events(&mut self, events: &Events, yielded: Vec<ConnectionKey>) -> usize {
+    /// `yielded` are the connections that the previous turn left with unhandled input.
+    fn handle_events(&mut self, events: &Events, yielded: Vec<ConnectionKey>) {
         let now = self.shared.clock.now();
         self.turn.set_now(now);
         self.turn.set_polled_at(self.shared.clock.precise_now());
@@ -447,12 +424,9 @@ impl Reactor {
                 self.accept_handler().accept(event.token().0, limit);
             }
         }
-        let mut polled = events.iter().count();
         for key in self.connections.take_readable() {
             self.read(key);
-            polled += 1;
         }
-        polled
     }
 
     // From the socket to the handler of a packet.

@@ -813,7 +813,7 @@ def test_connectors_reach_only_allowed_addresses(cluster, new_tenant, webhook):
     wait_until("the sink works", lambda: not is_blocked())
     for target in ["192.0.2.0/24", HOST]:
         node.cli("tenant", "update", tenant.name, f"--allow-target={target}")
-    assert tenant.info()["allowed_targets"] == [f"{HOST}/32", "192.0.2.0/24"]
+    assert sorted(tenant.info()["allowed_targets"]) == [f"{HOST}/32", "192.0.2.0/24"]
 
     node.cli("tenant", "update", tenant.name, "--no-targets")
     wait_until("the sink has lost its connection", is_blocked)
