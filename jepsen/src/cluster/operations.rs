@@ -120,9 +120,11 @@ impl Cluster {
             .into_iter()
             .find(|entry| entry.name == node.full_name)?;
         let version = node.run([OsStr::new("--version")]).await.ok()?;
+        // `--version` omits build metadata, such as `+no-kafka`.
+        let release = entry.version.split('+').next()?;
         version
             .split_whitespace()
-            .any(|word| word == entry.version)
+            .any(|word| word == release)
             .then_some(entry.version)
     }
 
