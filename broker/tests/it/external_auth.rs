@@ -1,7 +1,7 @@
 //! Tests of authentication by JWT and by an HTTP backend, against scripted HTTP servers.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::num::NonZeroU16;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -20,7 +20,10 @@ use ring::signature::{Ed25519KeyPair, KeyPair};
 use socket2::{Domain, Socket, Type};
 
 use crate::support::users::{Users, connect_as};
-use crate::support::{Client, TEST_TIMEOUT, TestBroker, message, wait_until};
+use crate::support::{
+    Client, TEST_TIMEOUT, TestBroker, TestCa, connect, encode_packet, message, server_config,
+    stream_listener, wait_until, wrap_tls,
+};
 
 const SECRET: &str = "a secret of more than thirty-two bytes";
 /// Longer than any test waits, so that only the server decides how a request ends.
@@ -291,6 +294,64 @@ fn expiry_of_the_token_disconnects_the_client() {
         // On a stalled machine, the token may expire before it is checked. Try a new one.
         is_accepted
     });
+}
+
+#[test]
+fn tls_client_that_leaves_during_its_login_takes_over_no_connection() {
+    let (arrived, arrivals) = sync_channel(1);
+    let (release, released) = sync_channel::<()>(1);
+    let released = Mutex::new(released);
+    let server = Server::start(move |body| {
+        if body.contains("slow") {
+            arrived.send(()).unwrap();
+            released.lock().unwrap().recv().unwrap();
+        }
+        Some((200, r#"{"result":"allow"}"#.to_owned()))
+    });
+    let ca = TestCa::generate();
+    let broker = TestBroker::with_config(|config| {
+        config.listeners = vec![stream_listener(Some(server_config(&ca)), None)];
+        config.auth_http.url = Some(server.url.clone());
+        config.auth_http.timeout = LONG_TIMEOUT;
+    });
+    let open = || wrap_tls(connect(broker.address), &ca.client_config());
+    let mut abandoned = open();
+    let packet = encode_packet(Version::V5, &Packet::Connect(guest("id", "slow")));
+    abandoned.write_all(&packet).unwrap();
+    arrivals.recv().unwrap();
+    abandoned.conn.send_close_notify();
+    abandoned.flush().unwrap();
+    abandoned.sock.shutdown(Shutdown::Write).unwrap();
+
+    let mut current = Client::from_stream(Box::new(open()), Version::V5);
+    current.connect(&guest("id", "fast"));
+    // The broker ends the first attempt without waiting for its verdict.
+    wait_until(|| broker.connection_count() == 1);
+    release.send(()).unwrap();
+    current.expect_nothing_pending();
+}
+
+#[test]
+fn token_expires_by_the_clock_of_the_cluster() {
+    let broker = broker_with_secret();
+    let token = hs256(SECRET, r#"{"sub":"carol","iat":1000,"exp":5000}"#);
+    let set_time = |seconds| {
+        let time = UNIX_EPOCH + Duration::from_secs(seconds);
+        broker.control_plane.stop_time_of_day(time);
+    };
+    set_time(1_000);
+    broker
+        .connect(&guest("id", &token))
+        .expect_nothing_pending();
+    for seconds in [0, 5_000] {
+        set_time(seconds);
+        assert_ne!(
+            broker
+                .open_socket(Version::V5)
+                .try_connect(&guest("id", &token)),
+            0
+        );
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
@@ -63,6 +64,31 @@ impl TestCa {
         let (certificate, key) = self.issue(name, DnType::CommonName);
         ClientIdentity {
             chain: vec![certificate.der().clone()],
+            key: PrivateKeyDer::Pkcs8(key.serialize_der().into()),
+        }
+    }
+
+    /// Like [`Self::issue_client_identity`], but signed by an intermediate CA that is valid until
+    /// `expires`. The chain also has an unneeded CA, which expired in 2001.
+    pub fn issue_through_intermediate(&self, name: &str, expires: SystemTime) -> ClientIdentity {
+        let intermediate = |name: &str, not_after| {
+            let key = KeyPair::generate().unwrap();
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, name);
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            params.not_after = not_after;
+            let certificate = params.signed_by(&key, &self.issuer).unwrap();
+            (certificate, Issuer::new(params, key))
+        };
+        let (needed, issuer) = intermediate("Issuing CA", expires.into());
+        let (unneeded, _) = intermediate("Retired CA", date_time_ymd(2001, 1, 1));
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        let certificate = params.signed_by(&key, &issuer).unwrap();
+        let chain = [certificate, needed, unneeded];
+        ClientIdentity {
+            chain: Vec::from_iter(chain.iter().map(|certificate| certificate.der().clone())),
             key: PrivateKeyDer::Pkcs8(key.serialize_der().into()),
         }
     }

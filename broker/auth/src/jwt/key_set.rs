@@ -86,11 +86,27 @@ mod tests {
             (379, false, true),
             (380, false, false),
         ] {
-            let keys = Vec::from_iter(is_listed.then(key));
+            let mut keys = vec![Key::secret(b"other".to_vec())];
+            keys.extend(is_listed.then(key));
             let now = start + Duration::from_secs(second);
             set = set.followed_by(keys, now, Duration::from_secs(60));
             assert_eq!(set.upholds(key().fingerprint()), is_upheld, "{second}");
             assert_eq!(set.has_missing_keys(), is_upheld && !is_listed, "{second}");
         }
+    }
+
+    #[test]
+    fn empty_key_set_admits_no_client_and_disconnects_none() {
+        let key = |name: &str| Key::secret(name.into());
+        let grace = Duration::from_secs(60);
+        let start = Instant::now();
+        let mut set = KeySet::default().followed_by(vec![key("old")], start, grace);
+        for fetch in 1..5 {
+            set = set.followed_by(Vec::new(), start + grace * fetch, grace);
+            assert!(set.current().keys.is_empty());
+            assert!(set.upholds(key("old").fingerprint()), "{fetch}");
+        }
+        set = set.followed_by(vec![key("new")], start + grace * 5, grace);
+        assert!(!set.upholds(key("old").fingerprint()));
     }
 }

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use quorate_broker::{
     Committed, ControlPlane, LogCall, LogDriver, Peers, ProposalCallback, Unavailable,
@@ -54,6 +54,8 @@ pub(crate) struct LocalControlPlane {
     proposal_count: AtomicUsize,
     /// The visibility watermark while another node lags behind; `None` otherwise.
     held_watermark: Mutex<Option<Revision>>,
+    /// `None` while the time of day is that of this machine.
+    stopped_time: Mutex<Option<SystemTime>>,
     pub(crate) log: Arc<LocalLog>,
     /// Start the broker with these, so that it learns of changes to users, rules and bans.
     pub(crate) peers: Peers,
@@ -69,6 +71,7 @@ impl LocalControlPlane {
             paused_queue: Mutex::default(),
             proposal_count: AtomicUsize::new(0),
             held_watermark: Mutex::default(),
+            stopped_time: Mutex::default(),
             log: Arc::default(),
             peers: Peers::default(),
         };
@@ -127,6 +130,11 @@ impl LocalControlPlane {
     /// Like [`Self::commit`], in an entry that has the current cluster time instead of a fixed one.
     pub(crate) fn commit_now(&self, command: Command) {
         self.apply_at(self.cluster_time(), 1, 1, vec![command]);
+    }
+
+    /// Makes the cluster's time of day stay at `time`.
+    pub(crate) fn stop_time_of_day(&self, time: SystemTime) {
+        *self.stopped_time.lock().unwrap() = Some(time);
     }
 
     /// Makes the view name node 1 as the local node.

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr};
+use std::time::{Duration, SystemTime};
 
 use quinn::TransportConfig;
 use quorate_conf::{AuthMethod, CertificateName, ListenerTls, TlsVersion, Verify};
@@ -418,6 +419,46 @@ fn removing_a_ca_disconnects_only_its_clients_on_every_transport() {
         client.expect_nothing_pending();
     }
     over_websocket(&kept, "e").client(wss, "e");
+}
+
+#[test]
+fn expiry_of_an_intermediate_ca_disconnects_its_clients_on_every_transport() {
+    let ca = TestCa::generate();
+    let broker = TestBroker::with_listeners(vec![
+        stream_listener(Some(requiring_certificates(&ca)), None),
+        quic_listener(requiring_certificates(&ca)),
+    ]);
+    let [tls, quic] = [0, 1].map(|index: usize| broker.broker().addresses()[index]);
+    // Each handshake sees the same instant, so that a slow machine cannot fail it.
+    let now = SystemTime::now();
+    broker.control_plane.stop_time_of_day(now);
+    let config = |name: &str, lifetime_s| {
+        let identity = ca.issue_through_intermediate(name, now + Duration::from_secs(lifetime_s));
+        ca.client_config_with(&[&TLS13], Some(identity), &["mqtt"])
+    };
+    let mut spared = tls_connector(config("a", 3_600)).client(tls, "a");
+    let mut over_tls = tls_connector(config("b", 1)).client(tls, "b");
+    let connection = QuicClient::open(quic, &config("c", 1), TransportConfig::default()).unwrap();
+    let mut over_quic = connection.connect(&Connect::new(Version::V5, "c"));
+
+    over_tls.expect_disconnect(ReasonCode::NotAuthorized);
+    over_quic.expect_disconnect(ReasonCode::NotAuthorized);
+    spared.expect_nothing_pending();
+}
+
+#[test]
+fn certificate_expires_by_the_clock_of_the_cluster() {
+    let ca = TestCa::generate();
+    let broker = tls_broker(requiring_certificates(&ca));
+    let hour = Duration::from_secs(3_600);
+    // By this node's clock, it expired an hour ago.
+    let expires = SystemTime::now() - hour;
+    let identity = ca.issue_through_intermediate("a", expires);
+    let connector = tls_connector(ca.client_config_with(&[&TLS13], Some(identity), &[]));
+    broker.control_plane.stop_time_of_day(expires - hour);
+    expect_served(&broker, &connector);
+    broker.control_plane.stop_time_of_day(expires + hour);
+    assert!(handshake_error(&broker, &connector).contains("CertificateExpired"));
 }
 
 #[test]

@@ -13,6 +13,7 @@ use quorate_listener::websocket::frame::Opcode;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
+use socket2::SockRef;
 
 use crate::support::{
     Client, TestBroker, WEBSOCKET_PATH, WebSocket, connect, encode_packet, message,
@@ -213,4 +214,21 @@ fn last_ping_of_an_unread_flood_is_answered() {
             return;
         }
     }
+}
+
+#[test]
+fn connect_that_its_close_frame_follows_takes_over_no_connection() {
+    let broker = websocket_broker();
+    let mut current = Client::from_stream(Box::new(open(&broker)), Version::V5);
+    current.connect(&Connect::new(Version::V5, "client"));
+
+    let mut abandoned = open(&broker);
+    // Both frames then arrive in one segment. A WebSocket client leaves closing TCP to the server.
+    let cork = |socket: &TcpStream, is_on| SockRef::from(socket).set_tcp_cork(is_on).unwrap();
+    cork(&abandoned.stream, true);
+    abandoned.send(true, Opcode::Binary, &connect_packet());
+    abandoned.send(true, Opcode::Close, &[]);
+    cork(&abandoned.stream, false);
+    while abandoned.receive().is_some() {}
+    current.expect_nothing_pending();
 }
