@@ -31,12 +31,16 @@ pub(super) struct KeySet {
 }
 
 impl KeySet {
-    /// The result of a fetch. It forgets the keys that all fetches have lacked for `grace`.
+    /// The result of a fetch. It forgets the keys that all fetches have lacked for `grace`. An empty
+    /// set is a fault of the provider rather than a rotation, and must not disconnect a fleet.
     pub(super) fn followed_by(&self, keys: Vec<Key>, now: Instant, grace: Duration) -> Self {
         let current = Keys::new(keys);
         let mut missing = self.missing.clone().unwrap_or_default();
         missing.extend(self.current.fingerprints.iter().map(|key| (*key, now)));
-        missing.retain(|key, since| !current.fingerprints.contains(key) && now < *since + grace);
+        if !current.keys.is_empty() {
+            missing
+                .retain(|key, since| !current.fingerprints.contains(key) && now < *since + grace);
+        }
         Self {
             current,
             missing: Some(missing),

@@ -52,7 +52,8 @@ pub(crate) struct Jwt {
     key_server: Option<(Server, Uri)>,
 }
 
-/// The keys of a verifier. When they change, it must be asked again whether it upholds a login.
+/// A snapshot of the fingerprints of a verifier's keys. If two snapshots differ, the verifier must
+/// be asked again whether it upholds each login.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct JwtKeys {
     configured: Vec<Fingerprint>,
