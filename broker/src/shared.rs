@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use parking_lot::{Mutex, RwLock};
 use quorate_auth::Authenticator;
 use quorate_conf::AuthConfig;
+use quorate_listener::{Listener, ListenerError};
 use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::quota::Quotas;
 use quorate_mqtt::time::MonotonicTime;
@@ -16,7 +17,7 @@ use crate::cluster::{
     Lease, LivePolicy, LogClient, PeerContext, Peers, PendingRetained, Proposer, RecentRoutes,
 };
 use crate::config::{BrokerConfig, LiveLimits};
-use crate::internode::control_plane::ControlPlane;
+use crate::internode::control_plane::{CertificateClock, ControlPlane};
 use crate::internode::proposals::Proposals;
 use crate::state::connection::{NodeContention, Occupancy, PartialPacketTotals};
 use crate::state::listeners::Listeners;
@@ -178,6 +179,21 @@ impl Shared {
         expires.map_or(MonotonicTime::NEVER, |expires| {
             now.plus_millis(expires.millis_since(self.control.cluster_time()))
         })
+    }
+
+    /// When the cluster's clocks will show `time_of_day`. Locks the view.
+    pub(crate) fn monotonic_at(&self, time_of_day: Timestamp) -> MonotonicTime {
+        let remaining_ms = time_of_day.millis_since(self.control.time_of_day());
+        self.clock.now().plus_millis(remaining_ms)
+    }
+
+    /// A closed listener that checks certificates by the cluster's time of day.
+    pub(crate) fn new_listener(
+        &self,
+        config: &quorate_conf::Listener,
+    ) -> Result<Listener, ListenerError> {
+        let clock = CertificateClock(Arc::clone(&self.control));
+        Listener::with_clock(config.clone(), Arc::new(clock))
     }
 
     /// Converts an expiry to cluster time, so that it can be stored.

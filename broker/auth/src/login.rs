@@ -1,7 +1,6 @@
 //! What a connecting client presents, and the result of checking it.
 
 use std::net::SocketAddr;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_model::access::{Principal, UserName};
 use quorate_model::ids::Timestamp;
@@ -35,6 +34,8 @@ pub struct Login {
     pub password: Option<Vec<u8>>,
     pub certificate: Option<Certificate>,
     pub tenancy: Tenancy,
+    /// The cluster's time of day when the client connected.
+    pub time: Timestamp,
 }
 
 /// A client certificate that the listener or its proxy has verified.
@@ -104,6 +105,7 @@ impl Login {
             password: password.map(|password| password.as_bytes().to_vec()),
             certificate: None,
             tenancy: Tenancy::default(),
+            time: Timestamp::default(),
         }
     }
 }
@@ -111,9 +113,4 @@ impl Login {
 /// Converts Unix seconds, which may have a fraction. The conversion saturates.
 pub(crate) fn timestamp(seconds: f64) -> Timestamp {
     Timestamp::new((seconds * 1000.0) as u64)
-}
-
-pub(crate) fn wall_clock() -> Timestamp {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
-    timestamp(elapsed.unwrap_or_default().as_secs_f64())
 }

@@ -20,7 +20,7 @@ use crate::backend::{Answer, Backend, BackendKind, Failure};
 use crate::chain::{Check, Plan};
 use crate::error::Refusal;
 use crate::jwt::{Jwt, TokenError};
-use crate::login::{Login, Verdict, Voucher, wall_clock};
+use crate::login::{Login, Verdict, Voucher};
 use crate::password;
 use crate::queue::Queue;
 use crate::scheduler::{ActiveJob, Eligible, Entry, Outcome, SourceNetwork};
@@ -327,7 +327,7 @@ impl Workers {
                 }
                 Err(Refusal::WrongCredentials)
             }
-            (Check::Token, Some(jwt)) => match jwt.verify(&job.login, wall_clock()) {
+            (Check::Token, Some(jwt)) => match jwt.verify(&job.login, job.login.time) {
                 Ok(verified) => {
                     job.set_voucher(verified.voucher);
                     Ok(verified.principal)

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::RwLock;
 use quorate_conf::ListenerKind;
 use quorate_mqtt::time::MonotonicTime;
+use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 use thiserror::Error;
 
 use crate::addresses::AddressCounts;
@@ -57,11 +58,19 @@ impl ListenerError {
 }
 
 impl Listener {
+    /// Checks certificates by this machine's clock.
     pub fn new(config: quorate_conf::Listener) -> Result<Self, ListenerError> {
+        Self::with_clock(config, Arc::new(DefaultTimeProvider))
+    }
+
+    pub fn with_clock(
+        config: quorate_conf::Listener,
+        clock: Arc<dyn TimeProvider>,
+    ) -> Result<Self, ListenerError> {
         let websocket = config.websocket.as_ref();
         let tls = config.tls.as_ref();
         // For a WebSocket listener, TLS also offers HTTP/1.1 through ALPN.
-        let tls = tls.map(|tls| ReloadableTls::load(tls, websocket.is_some()));
+        let tls = tls.map(|tls| ReloadableTls::load(tls, websocket.is_some(), clock));
         let tls = tls.transpose();
         let tls = tls.map_err(|error| ListenerError::certificates(&config, error))?;
         let addresses = AddressCounts::default();

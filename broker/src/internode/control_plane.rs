@@ -1,5 +1,6 @@
 //! The broker's interface to the cluster: proposing commands and reading the replicated state.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,6 +8,8 @@ use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
+use rustls::pki_types::UnixTime;
+use rustls::time_provider::TimeProvider;
 use thiserror::Error;
 
 use super::log_driver::LogDriver;
@@ -31,6 +34,10 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// be read while the view is locked.
     fn cluster_time(&self) -> Timestamp;
 
+    /// The time of day by the clocks of most cores, at which tokens and certificates expire. Locks
+    /// the view.
+    fn time_of_day(&self) -> Timestamp;
+
     /// The visibility watermark: a revision that every node has applied, unless it is marked down
     /// or serves no clients.
     fn watermark(&self) -> Revision;
@@ -41,6 +48,22 @@ pub trait ControlPlane: Send + Sync + 'static {
 
     /// The driver for this cluster's message log. The broker takes it once, when it starts.
     fn log_driver(self: Arc<Self>) -> Arc<dyn LogDriver>;
+}
+
+/// Gives TLS handshakes the cluster's time of day.
+pub(crate) struct CertificateClock(pub(crate) Arc<dyn ControlPlane>);
+
+impl TimeProvider for CertificateClock {
+    fn current_time(&self) -> Option<UnixTime> {
+        let since_epoch = Duration::from_millis(self.0.time_of_day().get());
+        Some(UnixTime::since_unix_epoch(since_epoch))
+    }
+}
+
+impl fmt::Debug for CertificateClock {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("CertificateClock")
+    }
 }
 
 /// Receives the outcome of a proposal.

@@ -308,7 +308,7 @@ impl Configurator {
             return Ok(None);
         }
         let subject = match index {
-            None => Subject::New(Box::new(Listener::new(settings.clone())?)),
+            None => Subject::New(Box::new(self.shared.new_listener(settings)?)),
             Some(index) if old.is_some_and(|old| old.tls == settings.tls) => {
                 Subject::Known { index, tls: None }
             }

@@ -44,6 +44,10 @@ impl ControlPlane for NoCluster {
         Timestamp::default()
     }
 
+    fn time_of_day(&self) -> Timestamp {
+        Timestamp::default()
+    }
+
     fn watermark(&self) -> Revision {
         Revision::new(u64::MAX)
     }

@@ -182,7 +182,7 @@ pub(super) fn open_without_sockets(shared: &Shared) -> Result<(), StartError> {
     let authenticator = &shared.authenticator;
     first_error(authenticator.configure(config.auth_sections()))?;
     for listener in &config.listeners {
-        let index = shared.listeners.add(Listener::new(listener.clone())?);
+        let index = shared.listeners.add(shared.new_listener(listener)?);
         authenticator.set_chain(index, config.chain(listener));
         shared
             .listeners

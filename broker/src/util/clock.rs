@@ -51,8 +51,8 @@ impl Clock {
         MonotonicTime::from_millis(u64::try_from(millis).unwrap_or(u64::MAX))
     }
 
-    /// The time of day, for display and for the expiry of tokens. Stored deadlines use
-    /// `ControlPlane::cluster_time`.
+    /// The time of day, by this machine's clock, for display. Deadlines use the clocks of the
+    /// `ControlPlane`.
     pub(crate) fn wall_now(&self) -> Timestamp {
         (self.wall_clock)()
     }

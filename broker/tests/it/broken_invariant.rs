@@ -45,6 +45,10 @@ impl ControlPlane for FaultyControlPlane {
         Timestamp::default()
     }
 
+    fn time_of_day(&self) -> Timestamp {
+        Timestamp::default()
+    }
+
     fn watermark(&self) -> Revision {
         Revision::new(u64::MAX)
     }

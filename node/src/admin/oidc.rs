@@ -85,7 +85,8 @@ async fn finish_oidc_login(
         node.oidc.count(Outcome::Throttled);
         return Err(HttpError::too_many_requests("too many logins", wait));
     }
-    let verified = provider.redeem(&ticket, request.code.expose()).await;
+    let code = request.code.expose();
+    let verified = provider.redeem(&ticket, code, node.time_of_day()).await;
     let verified = verified.map_err(|error| {
         tracing::warn!(address = ?peer.address(), %error, "OpenID Connect login failed");
         refuse(&node, &error)

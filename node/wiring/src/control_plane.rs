@@ -68,6 +68,16 @@ impl ControlPlane for ClusterControlPlane {
         self.cluster.clock().now()
     }
 
+    fn time_of_day(&self) -> Timestamp {
+        let clock = self.cluster.clock();
+        if clock.is_synchronized() {
+            self.cluster.clock_offset().to_wall(clock.now())
+        } else {
+            // The guess is this machine's time of day.
+            clock.now()
+        }
+    }
+
     fn watermark(&self) -> Revision {
         self.cluster.watermark()
     }

@@ -20,7 +20,7 @@ use serde_json::{Map, Value};
 use super::Answer;
 use crate::acl;
 use crate::error::SetupError;
-use crate::login::{Login, timestamp, wall_clock};
+use crate::login::{Login, timestamp};
 use crate::server::{ConfigKeys, Server};
 use crate::template::{Field, Template};
 use crate::tenancy::Tenancy;
@@ -123,7 +123,7 @@ impl HttpBackend {
             return Ok(Answer::Pass);
         };
         let response = self.server.send(request).await?;
-        interpret(&response, &name, &login.tenancy, wall_clock())
+        interpret(&response, &name, &login.tenancy, login.time)
     }
 
     fn principal_name(&self, login: &Login) -> Option<UserName> {

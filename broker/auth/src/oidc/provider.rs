@@ -17,7 +17,6 @@ use super::error::{OidcError, excerpt};
 use super::metadata::{Metadata, MetadataCache, REQUEST_TIMEOUT};
 use super::ticket::Ticket;
 use crate::jwt::{Token, TokenError};
-use crate::login::wall_clock;
 
 /// Further exchanges wait for up to `REQUEST_TIMEOUT`.
 const MAX_CONCURRENT_EXCHANGES: usize = 8;
@@ -83,7 +82,12 @@ impl Provider {
 
     /// Exchanges `code` for an ID token, and checks it. Each call can make a request to the
     /// provider, so the caller must limit their rate.
-    pub async fn redeem(&self, ticket: &Ticket, code: &str) -> Result<Verified, OidcError> {
+    pub async fn redeem(
+        &self,
+        ticket: &Ticket,
+        code: &str,
+        now: Timestamp,
+    ) -> Result<Verified, OidcError> {
         if code.len() > MAX_CODE_BYTES {
             return Err(OidcError::CodeRefused);
         }
@@ -105,7 +109,7 @@ impl Provider {
             issuer: &self.issuer,
             client_id: &self.client_id,
             nonce: &ticket.nonce(),
-            now: wall_clock(),
+            now,
         };
         claims::check(&claims, &expected).map_err(OidcError::InvalidToken)?;
         claims::authorize(&claims, &self.config)

@@ -11,6 +11,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::Ticketer;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::time_provider::TimeProvider;
 use rustls::version::{TLS12, TLS13};
 use rustls::{InconsistentKeys, ServerConfig, SupportedProtocolVersion};
 use rustls_pki_types::pem::{self, PemObject};
@@ -45,6 +46,7 @@ pub(super) fn load(
     config: &ListenerTls,
     has_websocket: bool,
     in_force: &Arc<RwLock<Revocations>>,
+    clock: &Arc<dyn TimeProvider>,
 ) -> Result<LoadedTls, CertificateError> {
     let chain = read_certificates(&config.cert)?;
     let key = read_private_key(&config.key)?;
@@ -61,7 +63,7 @@ pub(super) fn load(
         TlsVersion::V1_2 => TLS_1_2_AND_1_3,
         TlsVersion::V1_3 => TLS_1_3_ONLY,
     };
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
+    let builder = ServerConfig::builder_with_details(Arc::clone(&provider), Arc::clone(clock))
         .with_protocol_versions(versions)?;
     let authorities = Authorities::new(&cas, provider.signature_verification_algorithms);
     let authorities = authorities.map_err(|error| invalid_ca(config, &error))?;

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use parking_lot::{Mutex, RwLock};
 use quorate_conf::ListenerTls;
 use rustls::ServerConfig;
-use rustls_pki_types::UnixTime;
+use rustls::time_provider::TimeProvider;
+use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::authorities::Authorities;
 use super::client_names::ClientNames;
@@ -14,12 +15,13 @@ use super::error::CertificateError;
 use super::expiry::Expiry;
 use super::load::{LoadedTls, load};
 use super::revocation::Revocations;
-use rustls::pki_types::CertificateDer;
 
 #[derive(Debug)]
 pub struct ReloadableTls {
     /// Whether the listener speaks WebSocket, and so also offers HTTP/1.1 in ALPN.
     has_websocket: bool,
+    /// Decides whether a client's certificate has expired.
+    clock: Arc<dyn TimeProvider>,
     /// The rustls configuration built from the listener's settings and the contents of its files.
     current: Mutex<Arc<ServerConfig>>,
     authorities: Mutex<Arc<Authorities>>,
@@ -33,12 +35,14 @@ impl ReloadableTls {
     pub(crate) fn load(
         config: &ListenerTls,
         has_websocket: bool,
+        clock: Arc<dyn TimeProvider>,
     ) -> Result<Self, CertificateError> {
         let revocations = Arc::new(RwLock::new(Revocations::default()));
-        let loaded = load(config, has_websocket, &revocations)?;
+        let loaded = load(config, has_websocket, &revocations, &clock)?;
         *revocations.write() = loaded.revocations;
         Ok(Self {
             has_websocket,
+            clock,
             current: Mutex::new(loaded.server),
             authorities: Mutex::new(loaded.authorities),
             ca_removals: AtomicU16::new(0),
@@ -55,7 +59,7 @@ impl ReloadableTls {
     /// Reads the files of `config`. The result takes effect only when passed to [`Self::replace`],
     /// so the caller can check the files of all listeners before it changes any listener.
     pub fn load_from_files(&self, config: &ListenerTls) -> Result<LoadedTls, CertificateError> {
-        load(config, self.has_websocket, &self.revocations)
+        load(config, self.has_websocket, &self.revocations, &self.clock)
     }
 
     pub fn would_lose_ca(&self, loaded: &LoadedTls) -> bool {
@@ -87,8 +91,9 @@ impl ReloadableTls {
         self.revocations.read().contains_any(&client.chain)
     }
 
-    /// The key hashes of the CAs above the certificate of a client, from the root down.
-    /// `chain` is what it has sent over TCP. This verifies signatures. `None` if the CAs in force do not accept it.
+    /// The key hashes of the CAs above the certificate of a client, from the root down. `chain` is
+    /// what it has sent over TCP. This verifies signatures. `None` if the CAs in force do not accept
+    /// it.
     pub fn authorities_of(
         &self,
         client: &ClientNames,
@@ -96,7 +101,11 @@ impl ReloadableTls {
     ) -> Option<Vec<[u8; 32]>> {
         let chain = chain.unwrap_or(&client.quic_certificates);
         let authorities = Arc::clone(&self.authorities.lock());
-        authorities.above(chain, UnixTime::now())
+        authorities.above(chain, self.now()?)
+    }
+
+    pub(crate) fn now(&self) -> Option<UnixTime> {
+        self.clock.current_time()
     }
 
     /// What expires first in each file in force, by its key: `cert`, `client_ca` or `crl`.

@@ -1,9 +1,11 @@
 //! Tests of loading a listener's TLS files. Every error must name the offending file.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use quorate_conf::{ListenerTls, Verify};
 use rcgen::{CertificateParams, KeyPair};
+use rustls::time_provider::DefaultTimeProvider;
 use tempfile::TempDir;
 
 use super::ReloadableTls;
@@ -37,7 +39,8 @@ impl TlsFiles {
 
     #[track_caller]
     fn assert_error(&self, expected: &str) {
-        let error = ReloadableTls::load(&self.config, false).unwrap_err();
+        let error =
+            ReloadableTls::load(&self.config, false, Arc::new(DefaultTimeProvider)).unwrap_err();
         let error = error.to_string();
         assert!(error.contains(expected), "{error}");
     }
@@ -46,12 +49,16 @@ impl TlsFiles {
 #[test]
 fn valid_files_set_alpn_and_session_tickets() {
     let mut files = TlsFiles::valid();
-    let tls = ReloadableTls::load(&files.config, false).unwrap().current();
+    let tls = ReloadableTls::load(&files.config, false, Arc::new(DefaultTimeProvider))
+        .unwrap()
+        .current();
     assert_eq!(tls.alpn_protocols, [b"mqtt".to_vec()]);
     assert!(tls.ticketer.enabled());
     files.config.verify = Verify::Optional;
     files.config.client_ca = Some(files.config.cert.clone());
-    let tls = ReloadableTls::load(&files.config, true).unwrap().current();
+    let tls = ReloadableTls::load(&files.config, true, Arc::new(DefaultTimeProvider))
+        .unwrap()
+        .current();
     assert_eq!(tls.alpn_protocols, [b"mqtt".to_vec(), b"http/1.1".to_vec()]);
     // With client certificates, resumption is off: a resumed session would skip their verification.
     assert!(!tls.ticketer.enabled() && tls.send_tls13_tickets == 0);
@@ -61,10 +68,14 @@ fn valid_files_set_alpn_and_session_tickets() {
 fn alpn_names_can_be_replaced_or_ignored() {
     let mut files = TlsFiles::valid();
     files.config.alpn = vec!["fleet".to_owned()];
-    let tls = ReloadableTls::load(&files.config, false).unwrap().current();
+    let tls = ReloadableTls::load(&files.config, false, Arc::new(DefaultTimeProvider))
+        .unwrap()
+        .current();
     assert_eq!(tls.alpn_protocols, [b"fleet".to_vec()]);
     files.config.alpn.clear();
-    let tls = ReloadableTls::load(&files.config, true).unwrap().current();
+    let tls = ReloadableTls::load(&files.config, true, Arc::new(DefaultTimeProvider))
+        .unwrap()
+        .current();
     assert!(tls.alpn_protocols.is_empty());
 }
 

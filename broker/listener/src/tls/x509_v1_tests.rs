@@ -9,6 +9,7 @@ use rcgen::{
     KeyIdMethod, KeyPair, NameConstraints, RevokedCertParams, SigningKey, date_time_ymd,
 };
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::time_provider::DefaultTimeProvider;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVersion};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -131,7 +132,7 @@ impl Fixture {
     }
 
     fn load(&self) -> ReloadableTls {
-        ReloadableTls::load(&self.config, false).unwrap()
+        ReloadableTls::load(&self.config, false, Arc::new(DefaultTimeProvider)).unwrap()
     }
 
     fn client(

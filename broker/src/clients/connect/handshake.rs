@@ -263,6 +263,7 @@ impl HandshakeHandler<'_> {
             password: connect.password.map(<[u8]>::to_vec),
             certificate: names.map(|names| certificate(names, kind)),
             tenancy,
+            time: shared.control.time_of_day(),
         };
         let mailboxes = Arc::clone(&shared.mailboxes);
         let reactor = self.turn.reactor();

@@ -9,9 +9,8 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::Will as StoredWill;
 use quorate_mqtt::message::Message;
 use quorate_mqtt::session::Will;
-use quorate_mqtt::time::MonotonicTime;
 
-use crate::util::{Clock, content_hash};
+use crate::util::content_hash;
 
 #[derive(Debug)]
 pub(crate) struct Identity {
@@ -79,15 +78,10 @@ impl Identity {
     }
 
     /// When the client's token or login expires, or its `certificate` if that is sooner.
-    pub(crate) fn expires(&self, certificate: Option<Timestamp>, clock: &Clock) -> MonotonicTime {
+    pub(crate) fn expires(&self, certificate: Option<Timestamp>) -> Option<Timestamp> {
         let grant = self.principal.as_deref().and_then(Principal::grant);
         let login = grant.and_then(|grant| grant.expires);
-        let earliest = login.into_iter().chain(certificate).min();
-        earliest.map_or(MonotonicTime::NEVER, |expires| {
-            clock
-                .now()
-                .plus_millis(expires.millis_since(clock.wall_now()))
-        })
+        login.into_iter().chain(certificate).min()
     }
 
     #[inline]

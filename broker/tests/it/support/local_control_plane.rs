@@ -428,6 +428,12 @@ impl ControlPlane for LocalControlPlane {
         Timestamp::new(1_000).plus_millis(STARTED_AT.elapsed().as_millis() as u64)
     }
 
+    fn time_of_day(&self) -> Timestamp {
+        let stopped = *self.stopped_time.lock().unwrap();
+        let time = stopped.unwrap_or_else(SystemTime::now);
+        Timestamp::new(time.duration_since(UNIX_EPOCH).unwrap().as_millis() as u64)
+    }
+
     fn watermark(&self) -> Revision {
         let held = *self.held_watermark.lock().unwrap();
         held.unwrap_or_else(|| self.state.lock().unwrap().0.revision())
