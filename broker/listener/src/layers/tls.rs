@@ -9,7 +9,7 @@ use std::io::{self, BufRead, IoSlice, Write};
 use std::sync::Arc;
 
 use rustls::{ServerConfig, ServerConnection};
-use rustls_pki_types::CertificateDer;
+use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::close_reason::LayerCloseReason;
 use crate::output::MAX_SLICES;
@@ -32,6 +32,7 @@ pub(super) struct TlsLayer {
     buffered_bytes: usize,
     /// `poll_established` has already reported the end of the handshake.
     is_established: bool,
+    started: UnixTime,
 }
 
 #[derive(Debug)]
@@ -48,7 +49,9 @@ fn new_session(config: Arc<ServerConfig>) -> Result<ServerConnection, rustls::Er
 
 impl TlsLayer {
     pub(super) fn new(config: Arc<ServerConfig>) -> Result<Self, rustls::Error> {
+        let started = config.time_provider.current_time();
         Ok(Self {
+            started: started.ok_or(rustls::Error::FailedToGetCurrentTime)?,
             session: new_session(Arc::clone(&config))?,
             hello: Some(PendingHello {
                 listener: config,
@@ -174,7 +177,8 @@ impl TlsLayer {
         }
         self.is_established = true;
         self.buffered_bytes = 0;
-        Some(self.peer_certificates().and_then(ClientNames::from_chain))
+        let chain = self.peer_certificates();
+        Some(chain.and_then(|chain| ClientNames::from_chain(chain, self.started)))
     }
 
     pub(super) fn peer_certificates(&self) -> Option<&[CertificateDer<'static>]> {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quinn::{Connection, ConnectionError, Incoming, RecvStream, SendStream};
 use quorate_mqtt::time::MonotonicTime;
-use rustls_pki_types::CertificateDer;
+use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -23,7 +23,7 @@ use super::host::{QuicHost, QuicRefusal};
 use super::listener::ListenerCommand;
 use super::suspects::{Standing, Suspects};
 use crate::socket::Socket;
-use crate::tls::ClientNames;
+use crate::tls::{ClientNames, ReloadableTls};
 
 /// With this many handshakes in progress, new clients must first validate their address by
 /// answering a QUIC Retry packet.
@@ -203,6 +203,7 @@ pub(super) async fn serve(
     let first_packet_timeout = listener.config().common.first_packet_timeout.get();
     let now = state.host.now();
     let deadline = now.plus_millis(first_packet_timeout.as_millis() as u64);
+    let started = listener.tls().and_then(ReloadableTls::now);
     let establishing = async {
         let standing = state.await_turn(peer.ip(), first_packet_timeout / 4).await;
         let (connection, streams) = establish(incoming, &state, standing).await?;
@@ -229,7 +230,7 @@ pub(super) async fn serve(
         Ok(Err(error)) => return state.host.on_refused(peer, &QuicRefusal::Handshake(error)),
         Err(_) => return state.host.on_refused(peer, &QuicRefusal::Timeout),
     };
-    let names = client_names(&connection);
+    let names = started.and_then(|started| client_names(&connection, started));
     if let Some(names) = &names {
         tracing::debug!(%peer, subject = ?names.subject, "client certificate verified");
     }
@@ -295,10 +296,10 @@ fn socket_pair() -> io::Result<(tokio::net::UnixStream, UnixStream)> {
 }
 
 /// The names in the client's certificate, if it presented one. The handshake has verified it.
-fn client_names(connection: &Connection) -> Option<ClientNames> {
+fn client_names(connection: &Connection, started: UnixTime) -> Option<ClientNames> {
     let identity = connection.peer_identity()?;
     let chain = identity.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    let mut names = ClientNames::from_chain(&chain)?;
+    let mut names = ClientNames::from_chain(&chain, started)?;
     names.quic_certificates = *chain;
     Some(names)
 }

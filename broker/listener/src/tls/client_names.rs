@@ -2,9 +2,10 @@
 
 use quorate_conf::CertificateName;
 use quorate_model::ids::Timestamp;
-use rustls_pki_types::CertificateDer;
+use rustls_pki_types::{CertificateDer, UnixTime};
 use webpki::EndEntityCert;
 use x509_parser::asn1_rs::{FromDer, SetOf};
+use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::oid_registry::OID_X509_COMMON_NAME;
 use x509_parser::x509::AttributeTypeAndValue;
@@ -25,7 +26,8 @@ pub struct ClientNames {
     pub email: Option<String>,
     /// Such as `O=Sensors, CN=device`.
     pub subject: Option<String>,
-    /// The end of the last second in which it is valid. `None` if a proxy verified it.
+    /// The end of the last second in which it and its intermediates are valid. `None` if a proxy
+    /// verified it.
     pub expires: Option<Timestamp>,
     /// For checks against later revocation lists. Empty if a proxy verified the certificate.
     pub(crate) chain: Box<[CertificateId]>,
@@ -35,10 +37,17 @@ pub struct ClientNames {
 
 impl ClientNames {
     /// `chain` starts with the client's own certificate. Returns `None` if it is empty.
-    pub(crate) fn from_chain(chain: &[CertificateDer<'_>]) -> Option<Self> {
+    /// `started` is when the handshake began.
+    pub(crate) fn from_chain(chain: &[CertificateDer<'_>], started: UnixTime) -> Option<Self> {
         let (end_entity, intermediates) = chain.split_first()?;
         let mut names = Self::from_certificate(end_entity);
         names.chain = CertificateId::of_chain(end_entity, intermediates);
+        // rustls does not report the verified path. Devices often still send a CA that has expired,
+        // which therefore cannot be in it.
+        let started = Timestamp::new(started.as_secs().saturating_mul(1_000));
+        let expiries = intermediates.iter().filter_map(intermediate_expiry);
+        let expiries = expiries.filter(|expires| *expires > started);
+        names.expires = expiries.chain(names.expires).min();
         Some(names)
     }
 
@@ -55,7 +64,7 @@ impl ClientNames {
             return names;
         };
         names.subject = Some(parsed.subject().to_string());
-        names.expires = Some(timestamp(parsed.validity().not_after).plus_millis(1_000));
+        names.expires = Some(expiry(&parsed));
         if let Ok(Some(extension)) = parsed.subject_alternative_name() {
             for name in extension.value.general_names.iter().rev() {
                 match *name {
@@ -83,6 +92,15 @@ impl ClientNames {
         };
         name.as_deref()
     }
+}
+
+fn expiry(certificate: &X509Certificate<'_>) -> Timestamp {
+    timestamp(certificate.validity().not_after).plus_millis(1_000)
+}
+
+fn intermediate_expiry(certificate: &CertificateDer<'_>) -> Option<Timestamp> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    Some(expiry(&parsed))
 }
 
 /// Finds the common name in a subject whose outer SEQUENCE has been stripped. `X509Name` is not
