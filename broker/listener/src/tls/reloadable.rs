@@ -73,10 +73,11 @@ impl ReloadableTls {
         let has_changed = *self.revocations.read() != loaded.revocations;
         *self.revocations.write() = loaded.revocations;
         *self.authorities.lock() = loaded.authorities;
+        *self.current.lock() = loaded.server;
+        // Last, so that whoever reads the new count then gets the new configuration.
         if has_lost_ca {
             self.ca_removals.fetch_add(1, Ordering::Release);
         }
-        *self.current.lock() = loaded.server;
         *self.expiries.lock() = loaded.expiries;
         has_changed || has_lost_ca
     }

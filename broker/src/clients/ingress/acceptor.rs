@@ -11,7 +11,7 @@ use std::num::NonZeroU32;
 use std::sync::atomic::Ordering;
 
 use mio::net::TcpStream;
-use quorate_listener::{Socket, TokenBucket, login_reserve};
+use quorate_listener::{ReloadableTls, Socket, TokenBucket, login_reserve};
 use quorate_mqtt::time::MonotonicTime;
 use socket2::SockRef;
 
@@ -295,17 +295,16 @@ impl AcceptHandler<'_> {
         connect_deadline: MonotonicTime,
     ) -> bool {
         let shared = self.shared;
-        let layers = match shared.listeners[index]
-            .layers_builder(self.turn.now())
-            .build()
-        {
+        let listener = &shared.listeners[index];
+        // Read first, so that a removal from now on leaves the client's certificate doubtful.
+        let ca_removals = listener.tls().map_or(0, ReloadableTls::ca_removals);
+        let layers = match listener.layers_builder(self.turn.now()).build() {
             Ok(layers) => layers,
             Err(error) => {
                 tracing::warn!(%error, "failed to create TLS session");
                 return false;
             }
         };
-        let listener = &shared.listeners[index];
         let mut connection = Connection::new(index, socket, peer, layers, connect_deadline);
         // Behind a proxy, the client's address is counted when its CONNECT arrives.
         if !listener.config().common.proxy_protocol && !connection.count_address(listener) {
@@ -315,6 +314,9 @@ impl AcceptHandler<'_> {
         shared.metrics.connections.fetch_add(1, Ordering::Relaxed);
         let needs_tls_handshake = listener.needs_tls_handshake();
         connection.needs_handshake = needs_tls_handshake;
+        if needs_tls_handshake {
+            connection.ca_removals.set(ca_removals);
+        }
         // Handshakes are CPU-intensive, so spread them over the reactors. Other connections are
         // cheap to keep here until the client ID in their CONNECT determines their reactor.
         let mut reactor = self.turn.reactor().index();

@@ -86,8 +86,8 @@ pub(crate) struct Connection {
     /// The connection uses TLS, and has not asked to start its handshake yet.
     pub(crate) needs_handshake: bool,
     is_authenticated: bool,
-    /// The listener's count of CA removals when the client's certificate was last found valid. It
-    /// starts at 0, because a removal may come between the TLS handshake and the CONNECT.
+    /// The listener's count of CA removals before the client's certificate was last verified. It
+    /// starts at 0 for QUIC, whose handshake may have used an earlier configuration.
     pub(crate) ca_removals: Cell<u16>,
     /// `None` until a reactor adopts the connection.
     registration: Option<Registration>,
