@@ -33,7 +33,7 @@ pub(crate) use occupancy::{Capacity, Occupancy, Occupant, Pool};
 pub(crate) use outbox::{ConnectionOutbox, NullOutbox, OutputPool};
 pub(crate) use partial_packets::PartialPacketTotals;
 pub(crate) use pending_connect::{AuthStage, Authenticating, LoginBudget, PendingConnect};
-use quorate_listener::{ClientNames, Layers, Listener, Output, Peeked, Socket};
+use quorate_listener::{ClientNames, LayerCloseReason, Layers, Listener, Output, Peeked, Socket};
 use quorate_mqtt::codec::frame::{self, Split};
 use quorate_mqtt::time::MonotonicTime;
 use sequencer::Sequencer;
@@ -46,6 +46,8 @@ use crate::util::ids::{ConnectionKey, ReactorNumber, SessionKey};
 const DISCONNECT_HEADER: u8 = 0xe0;
 /// The packet type of a PUBLISH, in the upper four bits of its first byte.
 const PUBLISH_TYPE: u8 = 3;
+/// Enough for the longest WebSocket close frame in a TLS record, and a `close_notify`.
+const MAX_CLOSE_BYTES: usize = 512;
 
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -74,9 +76,9 @@ pub(crate) struct Connection {
     /// PUBLISH waits until the client's preceding SUBSCRIBE has been acknowledged.
     pub(crate) sequencer: Sequencer,
     pub(crate) usage: Usage,
-    /// The client has closed its sending side, so the connection ends once the socket is drained.
-    /// This is recorded because the socket reports it only once, possibly together with the last
-    /// bytes.
+    /// The client has closed its sending side or a layer, so the connection ends once the socket is
+    /// drained. This is recorded because the socket reports it only once, possibly together with
+    /// the last bytes.
     is_half_closed: bool,
     /// The socket was reset or a write failed. Nothing more is written, but input that has
     /// already arrived is still read.
@@ -313,7 +315,21 @@ impl Connection {
     /// Whether the client has closed the connection and left no packet to handle. Must not be
     /// called during a read of this connection, whose remaining packets are not in `input` yet.
     pub(crate) fn is_at_eof(&self) -> bool {
-        self.input.is_empty() && self.socket.peek() == Peeked::Eof
+        self.input.is_empty() && (self.has_closed_layer() || self.socket.peek() == Peeked::Eof)
+    }
+
+    /// Whether the client has sent a TLS `close_notify` or a WebSocket close frame.
+    fn has_closed_layer(&self) -> bool {
+        let reason = self.layers().and_then(Layers::close_reason);
+        matches!(reason, Some(LayerCloseReason::Closed))
+    }
+
+    /// Whether a client that awaits its CONNACK has sent a few bytes that may be such a close.
+    fn may_have_unread_close(&self) -> bool {
+        self.layers.is_some()
+            && matches!(self.phase, Phase::Authenticating(_) | Phase::Claiming(_))
+            && self.input.is_empty()
+            && (1..=MAX_CLOSE_BYTES).contains(&self.socket.unread_bytes())
     }
 
     pub(crate) fn awaits_admission(&self) -> bool {

@@ -690,14 +690,20 @@ impl Connections {
         // Reads pause while too much output is unsent. A failed socket is exempt: its output will
         // never be sent, and its remaining input is bounded by the receive buffer.
         let waits_for_output = !connection.has_capacity() && !connection.has_failed;
-        if connection.is_input_blocked() || waits_for_output {
-            if connection.is_abandoned() {
-                turn.emit(Effect::Abort(key));
-            }
-            connection.may_have_unread = true;
-            return None;
+        if !connection.is_input_blocked() && !waits_for_output {
+            return self.read_socket(key, buffers, turn);
         }
-        self.read_socket(key, buffers, turn)
+        if connection.may_have_unread_close()
+            && let Some(received) = self.read_socket(key, buffers, turn)
+        {
+            self.keep_remainder(key, received, 0);
+        }
+        let connection = lookup(&mut self.slots, key)?;
+        if connection.is_abandoned() {
+            turn.emit(Effect::Abort(key));
+        }
+        connection.may_have_unread = true;
+        None
     }
 
     /// Reads a connected client's socket regardless of backpressure, and returns its unhandled
@@ -822,6 +828,7 @@ impl Connections {
                 decoded
             }
         };
+        connection.is_half_closed |= connection.has_closed_layer();
         let mut remainder = mem::take(&mut connection.input);
         let bytes = if remainder.is_empty() {
             Cow::Borrowed(fresh)
