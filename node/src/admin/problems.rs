@@ -25,10 +25,10 @@ use crate::pki::PkiError;
 const NEW_TOKEN_HINT: &str =
     "create a new token on a core of that cluster: quorate token create --role core";
 const URI_SAN_HINT: &str = "the certificate needs this node's URI SAN, \
-    quorate://pki/ROLES/NAME@HOST; see docs/guides/certificates.md";
+    quorate://pki/ROLES/NAME@HOST; see docs/guides/security.md#node-certificates";
 const MATCHING_CA_HINT: &str = "set transport.cert, transport.key and transport.ca to files \
     from that cluster's external CA, or unset them if it has none, then restart this node; \
-    see docs/guides/certificates.md";
+    see docs/guides/security.md#node-certificates";
 const VALID_CERTIFICATE_HINT: &str = "set transport.cert to a currently valid certificate \
     issued by a CA in that core's transport.ca, then restart this node";
 /// When new cores form a cluster, each durably promises to join the one that a chosen node will
@@ -383,7 +383,7 @@ pub(crate) fn from_pki_error(error: &PkiError) -> Problem {
         PkiError::Credentials(_) | PkiError::File { .. } | PkiError::Untrusted { .. } => problem
             .with_hint(
                 "provide PEM files with this node's certificate, its private key and the \
-                 issuing CA; see docs/guides/certificates.md",
+                 issuing CA; see docs/guides/security.md#node-certificates",
             ),
     }
 }

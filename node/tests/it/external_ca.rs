@@ -1,6 +1,6 @@
 //! Tests clusters whose node certificates come from the operator's own CA (`transport.cert`,
 //! `transport.key` and `transport.ca`) instead of the built-in one. See
-//! docs/guides/certificates.md.
+//! docs/guides/security.md#node-certificates.
 //!
 //! A certificate names its node in a URI of the form `quorate://pki/ROLES/NAME@HOST`.
 

@@ -21,7 +21,7 @@ from quorate_e2e.servers import Pki, Postgres, run
 MQTT_PORT = 8883
 # The last levels of all topics on which the fleet publishes.
 FLEET_LEVELS = ("reading", "buffered", "job", "alert", "status")
-GUIDE = ROOT / "docs/guides/load-balancer.md"
+GUIDE = ROOT / "docs/guides/listeners.md"
 FIRST_JWT_SECRET = "the secret with which the first tokens are signed"
 BAD_CREDENTIALS = 0x86
 BILLING_RULE = "--user=billing --action=subscribe --topic=services/billing"

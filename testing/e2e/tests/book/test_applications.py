@@ -18,8 +18,8 @@ from quorate_e2e import mqtt
 from quorate_e2e.cluster import HOST, Failure, free_port, local_cluster, log, wait_until
 from quorate_e2e.pages import Reader
 
-PAGE = "guides/applications.md"
-# The headings of the page, and the file under each.
+PAGE = "guides/clients.md"
+# The headings of the recipes, and the file under each.
 RECIPES = {
     "Node-RED": "flows.json",
     "Telegraf": "telegraf.conf",
@@ -65,7 +65,7 @@ class Worker:
         self.directory = reader.directory / self.name
         self.output = reader.directory / f"{self.name}.log"
         self.process = None
-        examples = [example for example in reader.read(PAGE) if example.section == application]
+        examples = reader.read(PAGE, application)
         self.command = examples[-1].command.split()
         file = RECIPES[application]
         text = (reader.directory / file).read_text()
@@ -219,7 +219,7 @@ def reader(cluster):
 
 
 def test_page(reader):
-    reader.follow(PAGE)
+    reader.follow(PAGE, "Recipes for other clients", *RECIPES)
 
 
 @pytest.mark.parametrize("application", RECIPES)

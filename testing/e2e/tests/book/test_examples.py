@@ -32,7 +32,7 @@ def reader(cluster):
 
 
 def test_clients(reader):
-    reader.follow("guides/clients.md")
+    reader.follow("guides/clients.md", "Python", "JavaScript", "Rust", "Kill their node")
 
 
 def test_tenants(reader):
@@ -40,6 +40,4 @@ def test_tenants(reader):
 
 
 def test_streams_and_queues(reader):
-    # These pages share a cluster and its message IDs.
-    for page in ["streams", "queues", "delayed-publish", "manage-streams-and-queues"]:
-        reader.follow(f"guides/{page}.md")
+    reader.follow("guides/streams-and-queues.md")

@@ -30,12 +30,12 @@ def test_recover(cluster):
         survivor.cli("backup", "create", cluster.directory / "last.qbak")
         for core in lost:
             core.stop(signal.SIGKILL)
-        Operator(cluster).follow("guides/recover.md")
+        Operator(cluster).follow("guides/replace-a-core.md", "Recover from a lost quorum")
 
 
 def test_drain_and_rebalance(cluster):
     with serving(cluster):
-        Operator(cluster).follow("guides/drain.md")
+        Operator(cluster).follow("guides/join-and-leave.md", "Drain a node", "Rebalance")
 
 
 def test_change_the_configuration(cluster):
