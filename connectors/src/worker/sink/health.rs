@@ -100,7 +100,7 @@ struct Streak {
     next_probe: Instant,
     probe_interval: Duration,
     bypasses: u32,
-    /// The wait restarts with each bypass, and with each failure that allows none.
+    /// The wait restarts with each bypass, and with each failure that no bypass may follow.
     bypass_wait_started: Instant,
 }
 
@@ -255,7 +255,9 @@ impl Health {
         self.delay_bypass(error.fault, now);
     }
 
-    /// Restarts the wait for a bypass, if this fault allows none.
+    /// Restarts the wait for a bypass after a timeout, overload or outage. No bypass may closely
+    /// follow those: the target could recover just then, and a good message would become a dead
+    /// letter.
     pub(super) fn delay_bypass(&mut self, fault: Fault, now: Instant) {
         if let Some(streak) = &mut self.streak
             && matches!(
