@@ -143,30 +143,7 @@ impl Body {
 }
 
 fn open(settings: &Settings) -> OpenedSink<'_> {
-    let methods = [
-        ("POST", &Method::POST),
-        ("PUT", &Method::PUT),
-        ("PATCH", &Method::PATCH),
-    ];
-    let batch_size = settings.number(BATCH_SIZE, BATCH_SIZES)?;
-    Ok(Box::new(HttpSink {
-        connections: Connections::new(client(settings)?, settings.context.sockets.clone()),
-        concurrency: settings.number(CONCURRENCY, 1..=4_096)?,
-        method: settings.choice(METHOD, &methods)?.clone(),
-        formats: settings.per_edition(|edition| Format::new(edition, batch_size))?,
-        keys: settings
-            .text(SECRET)
-            .split_whitespace()
-            .map(parse_secret)
-            .collect::<Result<_, _>>()?,
-        batch_size,
-        rejections: settings
-            .text(REJECT_STATUS)
-            .split(',')
-            .map(parse_rejection)
-            .collect::<Result<_, _>>()?,
-        is_connection_test: settings.context.is_connection_test,
-    }))
+    Ok(Box::new(HttpSink::new(settings)?))
 }
 
 fn client(settings: &Settings) -> Result<HttpClient, InvalidSetting> {
@@ -347,6 +324,33 @@ impl Sink for HttpSink {
 }
 
 impl HttpSink {
+    fn new(settings: &Settings) -> Result<Self, InvalidSetting> {
+        let methods = [
+            ("POST", &Method::POST),
+            ("PUT", &Method::PUT),
+            ("PATCH", &Method::PATCH),
+        ];
+        let batch_size = settings.number(BATCH_SIZE, BATCH_SIZES)?;
+        Ok(Self {
+            connections: Connections::new(client(settings)?, settings.context.sockets.clone()),
+            concurrency: settings.number(CONCURRENCY, 1..=4_096)?,
+            method: settings.choice(METHOD, &methods)?.clone(),
+            formats: settings.per_edition(|edition| Format::new(edition, batch_size))?,
+            keys: settings
+                .text(SECRET)
+                .split_whitespace()
+                .map(parse_secret)
+                .collect::<Result<_, _>>()?,
+            batch_size,
+            rejections: settings
+                .text(REJECT_STATUS)
+                .split(',')
+                .map(parse_rejection)
+                .collect::<Result<_, _>>()?,
+            is_connection_test: settings.context.is_connection_test,
+        })
+    }
+
     async fn deliver(&self, request: Request<Bytes>) -> Result<(), SendError> {
         let reservation = self.connections.reserve().await?;
         let response = reservation.client().send(request).await;
@@ -491,7 +495,35 @@ fn requested_pause(headers: &HeaderMap) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::object::{ConnectorSpec, Options};
+
     use super::*;
+    use crate::settings::Context;
+
+    #[test]
+    fn overload_without_retry_after_asks_for_a_pace() {
+        let spec = ConnectorSpec {
+            url: String::from("http://server.test/hook"),
+            ..ConnectorSpec::default()
+        };
+        let settings = Settings::new(&spec, &Options::default(), &[], Context::offline()).unwrap();
+        let sink = HttpSink::new(&settings).unwrap();
+        for (status, retry_after, expected) in [
+            (429_u16, None, true),
+            (503, None, true),
+            (429, Some("1"), false),
+            (503, Some("1"), false),
+            (500, None, false),
+        ] {
+            let mut response = Response::builder().status(status);
+            if let Some(value) = retry_after {
+                response = response.header(header::RETRY_AFTER, value);
+            }
+            let response = response.body(Bytes::new()).unwrap();
+            let error = sink.interpret(&response).unwrap_err();
+            assert_eq!(error.needs_pacing, expected, "{status} {retry_after:?}");
+        }
+    }
 
     #[test]
     fn retry_after_is_seconds_or_a_date_on_the_servers_clock() {
