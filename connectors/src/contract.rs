@@ -123,7 +123,7 @@ pub struct SendError {
     pub reason: String,
     /// The server has asked for at least this pause.
     pub retry_after: Duration,
-    /// The server limits the rate of requests, and has not said how long to wait.
+    /// The server may limit the rate of requests, and has not said how long to wait.
     pub needs_pacing: bool,
 }
 

@@ -442,12 +442,11 @@ impl HttpSink {
             _ => Fault::Ambiguous,
         };
         let pause = requested_pause(response.headers()).unwrap_or_default();
-        let is_rate_limit = fault == Fault::Overloaded && status == StatusCode::TOO_MANY_REQUESTS;
         Err(SendError {
             fault,
             reason,
             retry_after: pause.min(MAX_PAUSE),
-            needs_pacing: is_rate_limit && pause.is_zero(),
+            needs_pacing: fault == Fault::Overloaded && pause.is_zero(),
         })
     }
 }

@@ -64,8 +64,8 @@ struct Target {
     mood: Mood,
     /// The next requests fail with these, whatever the mood.
     next_faults: VecDeque<Fault>,
-    /// Otherwise it reports overload with 429.
-    answers_503: bool,
+    /// Its reports of overload start no pace, for comparison with those that can.
+    forbids_pacing: bool,
     accepted: BTreeMap<Offset, u64>,
     /// The number of accepted outputs.
     outputs: usize,
@@ -205,7 +205,7 @@ impl Sink for Rig {
                 .or(has(REJECTED).then_some(Fault::Rejected));
             if let Some(fault) = fault {
                 return Err(SendError {
-                    needs_pacing: fault == Fault::Overloaded && !target.answers_503,
+                    needs_pacing: fault == Fault::Overloaded && !target.forbids_pacing,
                     ..SendError::new(fault, "no")
                 });
             }
@@ -458,9 +458,9 @@ async fn rate_stays_near_what_the_target_allows() {
 async fn publisher_that_is_always_throttled_does_not_get_the_others_paced() {
     for setup in [SINGLE, BATCHED] {
         let mut deliveries = [Vec::new(), Vec::new()];
-        for (answers_503, counts) in [false, true].into_iter().zip(&mut deliveries) {
+        for (forbids_pacing, counts) in [false, true].into_iter().zip(&mut deliveries) {
             let rig = Rig::new(setup);
-            rig.target.lock().answers_503 = answers_503;
+            rig.target.lock().forbids_pacing = forbids_pacing;
             rig.run(async {
                 rig.publish(1, 100, THROTTLED);
                 for second in 0..20 {
