@@ -74,6 +74,7 @@ pub(super) async fn restrict_request(
         ObjectRequest::Seek(..)
         | ObjectRequest::Read(_)
         | ObjectRequest::Stats(_)
+        | ObjectRequest::Sizes(_)
         | ObjectRequest::List(_)
         | ObjectRequest::ReadSink(..)
         | ObjectRequest::ReadRewoundSink(..)

@@ -474,7 +474,9 @@ impl ShardClient {
         request: ObjectRequest,
     ) -> Result<ObjectResponse, LogError> {
         let hedge = match request {
-            ObjectRequest::Seek(..) | ObjectRequest::Stats(_) => RECENT_READ_HEDGE,
+            ObjectRequest::Seek(..) | ObjectRequest::Stats(_) | ObjectRequest::Sizes(_) => {
+                RECENT_READ_HEDGE
+            }
             ObjectRequest::Read(_)
             | ObjectRequest::List(_)
             | ObjectRequest::ReadSink(..)

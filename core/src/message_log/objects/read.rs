@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use quorate_model::ids::{ObjectId, Offset, StreamOffset};
 use quorate_model::message_log::objects::{
-    Amount, ListRequest, Listing, ObjectCursor, ObjectRequest, ObjectResponse, ObjectTables, Place,
-    Progress, Search, SeekError, StreamBatch, StreamPart, StreamPosition, StreamRead,
+    Amount, ListRequest, Listing, ObjectCursor, ObjectRequest, ObjectResponse, ObjectSizes,
+    ObjectTables, Place, Progress, Search, SeekError, StreamBatch, StreamPart, StreamPosition,
+    StreamRead,
 };
 use quorate_model::message_log::{FetchedMessage, LoggedFor, MessageBatch, MessageBatchWriter};
 use quorate_model::object::{MAX_OBJECTS, StreamStart};
@@ -81,6 +82,14 @@ pub(in crate::message_log) async fn serve(
             let tables = shard.objects();
             let stats = ids.iter().map(|id| tables.stats(*id));
             Ok(ObjectResponse::Stats(stats.collect()))
+        }
+        ObjectRequest::Sizes(id) => {
+            catch_up(core, shard).await?;
+            let tables = shard.objects();
+            Ok(ObjectResponse::Sizes(Box::new(ObjectSizes {
+                waiting: tables.waiting(*id),
+                dead_letters: tables.dead_letters(*id),
+            })))
         }
         ObjectRequest::List(request) => {
             catch_up(core, shard).await?;

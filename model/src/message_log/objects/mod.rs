@@ -33,8 +33,8 @@ pub use delayed_clients::{DelayedCharge, DelayedHolder};
 pub use gaps::{Gap, Place};
 pub use requests::{
     BulkAction, ListRequest, Listing, MessageFilter, NumberedBatch, ObjectOutcomes, ObjectRequest,
-    ObjectResponse, ObjectStats, Resolution, Search, SeekError, Selection, SinkBatch, StreamBatch,
-    StreamPart, StreamPosition, StreamRead,
+    ObjectResponse, ObjectSizes, ObjectStats, Resolution, Search, SeekError, Selection, SinkBatch,
+    StreamBatch, StreamPart, StreamPosition, StreamRead,
 };
 pub use rows::{Amount, Failure, ObjectCursor, Pending, Progress, message_size};
 pub use stream_sinks::{Attachment, Rewind};

@@ -45,6 +45,8 @@ pub enum ObjectRequest {
     CommitRewoundSinks(Vec<(u32, ObjectOutcomes)>),
     /// `ReadRewoundSink`, or `ReadSink` for zero rewinds, with the number of each message.
     ReadNumberedSink(u32, ObjectId, Option<Offset>),
+    /// Adds to `Stats`, whose format has no room for the size of the dead letters. Linearizable.
+    Sizes(ObjectId),
 }
 
 /// The size of `ObjectRequest` is part of the format, so `List` must remain its largest variant.
@@ -57,6 +59,7 @@ impl ObjectRequest {
             Self::Seek(id, _)
             | Self::ReadSink(id, _)
             | Self::Removed(id, _)
+            | Self::Sizes(id)
             | Self::StoreDeadLetters(id, _)
             | Self::ReadNumberedSink(_, id, _)
             | Self::ReadRewoundSink(_, id, _) => vec![*id],
@@ -96,6 +99,7 @@ pub enum ObjectResponse {
         is_stored: bool,
     },
     ReadNumberedSink(Box<NumberedBatch>),
+    Sizes(Box<ObjectSizes>),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -218,6 +222,13 @@ impl ObjectStats {
         self.dropped += other.dropped;
         self.expired += other.expired;
     }
+}
+
+/// What counts against each of an object's two size limits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ObjectSizes {
+    pub waiting: Amount,
+    pub dead_letters: Amount,
 }
 
 /// Lists the messages of a queue, or the delayed ones, in the order in which they were appended.

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::try_join_all;
 use quorate_admin::PageRequest;
 use quorate_admin::api::{Problem, SubscriberQuery};
 use quorate_model::ids::{ObjectId, Offset, TenantId, Timestamp};
 use quorate_model::message_log::objects::{
-    Amount, ListRequest, ObjectRequest, ObjectResponse, ObjectStats, PendingAction, Selection,
+    Amount, ListRequest, ObjectRequest, ObjectResponse, ObjectSizes, ObjectStats, PendingAction,
+    Selection,
 };
 use quorate_model::object::{
     Catalog, CatalogCommand, DeliveryTopic, Object, ObjectFilter, ObjectKind, ObjectSpec, Overflow,
@@ -116,13 +118,10 @@ async fn of_update(
     let held = stats.held;
     let mut removed = 0;
     if lowers_size || lowers_dead_letter_size {
-        let dead_letters = local_dead_letters(node, object.id, &stats);
-        removed = match dead_letters {
-            Some(dead_letters) if has_dead_letter_budget => {
-                beyond_separate_budgets(held, dead_letters, new)
-            }
-            _ if lowers_size => beyond(held, new.max_bytes),
-            _ => beyond(held, new.max_bytes).min(stats.dead_letters),
+        removed = if has_dead_letter_budget {
+            beyond_separate_budgets(sizes(node, object.id).await?, new)
+        } else {
+            beyond(held, new.max_bytes)
         };
     }
     if let Some(age_ms) = lower_age_ms {
@@ -146,22 +145,25 @@ async fn of_update(
     Ok(loss)
 }
 
-/// The statistics do not tell the size of the dead letters, but the replicas of its shards do.
-/// `None` if this node lacks any, or if it disagrees with `stats`.
-fn local_dead_letters(node: &LocalNode, id: ObjectId, stats: &ObjectStats) -> Option<Amount> {
-    let mut dead_letters = Amount::default();
-    for partition in messages::partitions(node, id).ok()? {
-        let tables = node.core().ok()?.object_tables(partition)?;
-        dead_letters = dead_letters + tables.dead_letters(partition);
+/// The sum over the object's partitions. Needs cluster version 4.
+async fn sizes(node: &LocalNode, id: ObjectId) -> Result<ObjectSizes, Problem> {
+    let mut reads = Vec::new();
+    for partition in messages::partitions(node, id)? {
+        reads.push(read(node, ObjectRequest::Sizes(partition)));
     }
-    let agrees =
-        dead_letters.messages == stats.dead_letters && dead_letters.bytes <= stats.held.bytes;
-    agrees.then_some(dead_letters)
+    let mut total = ObjectSizes::default();
+    for response in try_join_all(reads).await? {
+        let ObjectResponse::Sizes(sizes) = response else {
+            return Err(malformed_response());
+        };
+        total.waiting = total.waiting + sizes.waiting;
+        total.dead_letters = total.dead_letters + sizes.dead_letters;
+    }
+    Ok(total)
 }
 
-/// `held` includes `dead_letters`.
-fn beyond_separate_budgets(held: Amount, dead_letters: Amount, spec: &ObjectSpec) -> u64 {
-    beyond(held - dead_letters, kept_bytes(spec)) + beyond(dead_letters, spec.max_bytes)
+fn beyond_separate_budgets(sizes: ObjectSizes, spec: &ObjectSpec) -> u64 {
+    beyond(sizes.waiting, kept_bytes(spec)) + beyond(sizes.dead_letters, spec.max_bytes)
 }
 
 /// Estimates how many messages exceed `max_bytes`.
@@ -352,9 +354,13 @@ mod tests {
 
     #[test]
     fn dead_letters_and_waiting_messages_each_count_against_their_own_budget() {
-        let amount = |messages| Amount {
-            messages,
-            bytes: messages * 10,
+        let amount = Amount {
+            messages: 100,
+            bytes: 1_000,
+        };
+        let sizes = ObjectSizes {
+            waiting: amount,
+            dead_letters: amount,
         };
         for (overflow, max_bytes, expected) in [
             (Overflow::DropOldest, 1_000, 0),
@@ -365,7 +371,7 @@ mod tests {
             let mut spec = ObjectSpec::new(ObjectKind::Queue, Vec::new());
             spec.overflow = overflow;
             spec.max_bytes = max_bytes;
-            let removed = beyond_separate_budgets(amount(200), amount(100), &spec);
+            let removed = beyond_separate_budgets(sizes, &spec);
             assert_eq!(removed, expected, "{overflow:?} at {max_bytes}");
         }
     }
