@@ -5,6 +5,7 @@ import json
 import re
 import secrets
 import signal
+import struct
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -109,6 +110,14 @@ def configure_quota(kafka, *change):
 def peak_memory(node):
     status = Path(f"/proc/{node.process.pid}/status").read_text()
     return int(re.search(r"VmHWM:\s*(\d+)", status)[1]) * 1024
+
+
+def batch_sizes(rig, kafka, suffix):
+    [segment] = kafka.directory.glob(f"data/{rig.name}{suffix}-0/*.log")
+    with segment.open("rb") as batches:
+        while header := batches.read(12):
+            _offset, size = struct.unpack(">qi", header)
+            yield len(batches.read(size))
 
 
 def transact(rig, kafka, *transactions):
@@ -262,6 +271,26 @@ def test_too_large_records_do_not_reorder_or_repeat_their_neighbours(rig, kafka,
     rig.deliver(sink, *values, compressible)
     assert read_values(rig, kafka) == [*(v for v in values if len(v) == 1000), compressible]
     assert sink.run("show")["stats"]["dead_letters"] == 20
+
+
+@pytest.mark.parametrize("right", ["all", "write"])
+def test_small_topic_does_not_shrink_the_batches_of_others(rig, kafka, pki, right):
+    def elements(*sites):
+        return json.dumps([{"site": site, "n": n} for n in range(200) for site in sites])
+
+    allow_only(kafka, "topic", f"{rig.name}-small", right)
+    create_topic(rig, kafka, "-small", config={"max.message.bytes": "2000"})
+    create_topic(rig, kafka, "-large")
+    rule = f'FOREACH payload DO item.site AS site, item.n AS n FROM "{rig.topic}"'
+    options = {"topic_template": rig.name + "-${site}", "body": "${n}", "compression": "none"}
+    sink = rig.sink(login(kafka), tls_ca=pki.ca, sql=rule, **options)
+    rig.deliver(sink, elements("small"))
+    # `deliver` would restart the worker.
+    rig.publish(elements("small", "large"))
+    sink.wait_drained()
+    assert read_values(rig, kafka, "-small") == numbered(200) * 2
+    assert read_values(rig, kafka, "-large") == numbered(200)
+    assert max(batch_sizes(rig, kafka, "-large")) > 4000
 
 
 def test_invalid_records_do_not_reorder_or_repeat_their_neighbours(rig, kafka):
