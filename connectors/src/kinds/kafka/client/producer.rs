@@ -8,7 +8,6 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -29,7 +28,10 @@ use crate::kinds::kafka::SinkConfig;
 use crate::kinds::kafka::encoder::Record;
 
 /// Below a broker's default `message.max.bytes`.
-const MAX_BATCH_BYTES: usize = 900 * 1024;
+pub(super) const MAX_BATCH_BYTES: usize = 900 * 1024;
+/// For topics that reject larger batches, in descending order. librdkafka has one size for all of a
+/// producer's topics, so each size in use takes a producer.
+const SMALLER_BATCH_BYTES: [usize; 5] = [240 * 1024, 60 * 1024, 15 * 1024, 3_840, 960];
 const MAX_QUEUED_BYTES: usize = 64 << 20;
 pub(super) const MAX_QUEUED_RECORDS: usize = 256 * 1024;
 /// How long a topic counts as missing before it is looked up again.
@@ -53,15 +55,15 @@ pub(super) enum Report {
     Stored,
     /// It is not at fault, or not known to be, and the next producer should send it.
     Displaced,
+    /// Its batch was too large, and it may not have been alone. Its topic should try this size.
+    NeedsBatchBytes(usize),
     Failed(Code),
 }
 
 pub(super) struct Producer {
     client: Polled<BaseProducer<Events>>,
     /// A record of at least this size is alone in its batch.
-    batch_bytes: usize,
-    /// The total size of the records in batches that were too large.
-    oversize_bytes: Arc<AtomicUsize>,
+    pub(super) batch_bytes: usize,
     topics: tokio::sync::Mutex<Topics>,
     known_to: Mutex<HashMap<String, HashSet<i32>>>,
 }
@@ -77,17 +79,15 @@ struct Topics {
 /// Accompanies a record through librdkafka.
 pub(super) struct Receipt {
     report: oneshot::Sender<Report>,
-    size: usize,
-    /// `None` for a record that is alone in its batch.
-    oversize_bytes: Option<Arc<AtomicUsize>>,
+    /// The batch size to try next. `None` for a record that is alone in its batch.
+    smaller_batch_bytes: Option<usize>,
 }
 
 impl Producer {
     pub(super) async fn start(
         config: &SinkConfig<'_>,
-        failed: Option<&Self>,
+        batch_bytes: usize,
     ) -> Result<Self, Unavailable> {
-        let batch_bytes = failed.map_or(MAX_BATCH_BYTES, Self::next_batch_bytes);
         let mut properties = client_config(&config.connection);
         properties
             .set("enable.idempotence", "true")
@@ -111,18 +111,16 @@ impl Producer {
         Ok(Self {
             client: Polled::start(create, poll).await?,
             batch_bytes,
-            oversize_bytes: Arc::default(),
             topics: tokio::sync::Mutex::default(),
             known_to: Mutex::default(),
         })
     }
 
     /// Batches shrink until they fit the topic, or the record at fault is alone.
-    fn next_batch_bytes(&self) -> usize {
-        match self.oversize_bytes.load(Ordering::Relaxed) {
-            0 => self.batch_bytes,
-            bytes => bytes.min(self.batch_bytes).div_ceil(2),
-        }
+    fn smaller_batch_bytes(&self, max_bytes: Option<usize>) -> usize {
+        let too_large = self.batch_bytes.min(max_bytes.unwrap_or(usize::MAX));
+        let mut sizes = SMALLER_BATCH_BYTES.into_iter();
+        sizes.find(|size| *size < too_large).unwrap_or(1)
     }
 
     pub(super) fn events(&self) -> &Events {
@@ -186,6 +184,7 @@ impl Producer {
         topic: &str,
         partition: i32,
         record: &Record,
+        max_bytes: Option<usize>,
     ) -> Result<oneshot::Receiver<Report>, Report> {
         let mut headers = OwnedHeaders::new_with_capacity(record.headers.len());
         for (key, value) in &record.headers {
@@ -193,11 +192,10 @@ impl Producer {
             headers = headers.insert(Header { key, value });
         }
         let (report, receiver) = oneshot::channel();
-        let size = record.size();
+        let may_share_batch = record.size() < self.batch_bytes;
         let receipt = Box::new(Receipt {
             report,
-            size,
-            oversize_bytes: (size < self.batch_bytes).then(|| Arc::clone(&self.oversize_bytes)),
+            smaller_batch_bytes: may_share_batch.then(|| self.smaller_batch_bytes(max_bytes)),
         });
         let record = BaseRecord::with_opaque_to(topic, receipt)
             .partition(partition)
@@ -252,10 +250,9 @@ impl ProducerContext for Events {
             Err((error, _)) => Report::from_error(error),
         };
         if let Report::Failed(Code::MessageSizeTooLarge) = report
-            && let Some(total) = &receipt.oversize_bytes
+            && let Some(bytes) = receipt.smaller_batch_bytes
         {
-            total.fetch_add(receipt.size, Ordering::Relaxed);
-            report = Report::Displaced;
+            report = Report::NeedsBatchBytes(bytes);
         }
         let _ = receipt.report.send(report);
     }

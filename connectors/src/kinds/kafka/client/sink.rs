@@ -1,5 +1,6 @@
 //! The sink. A request proceeds in *rounds*: it hands its unsettled messages to the producer, and
-//! waits for all their reports. One round is enough unless the producer is new, or fails.
+//! waits for all their reports. One round is enough unless the producer is new, or fails, or the
+//! topics need batches of different sizes, and therefore different producers.
 //!
 //! Idempotence covers only the producer's own retries. A message is therefore never handed over
 //! while it has a record without a report, even if the worker has given up on that request.
@@ -17,7 +18,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::Instant;
 
 use super::missing_topic;
-use super::producer::{MAX_QUEUED_RECORDS, Producer, Report};
+use super::producer::{MAX_BATCH_BYTES, MAX_QUEUED_RECORDS, Producer, Report};
 use crate::contract::{
     Attempt, Delivery, Fault, Limits, Order, Outcome, SendError, Sending, Sink, Unavailable,
     encode_all,
@@ -41,7 +42,10 @@ type Position = (Offset, Option<u32>);
 
 struct KafkaSink<'a> {
     config: SinkConfig<'a>,
-    producer: tokio::sync::Mutex<Option<Arc<Producer>>>,
+    /// By batch size.
+    producers: tokio::sync::Mutex<BTreeMap<usize, Arc<Producer>>>,
+    /// By topic, of those that have rejected a batch as too large. A size never grows.
+    batch_bytes: Mutex<HashMap<String, usize>>,
     /// The reports that ended requests have left for their retries. A purged message has no retry,
     /// so the oldest entries go when there are more than a producer can hold.
     unclaimed: Mutex<BTreeMap<Position, oneshot::Receiver<Report>>>,
@@ -77,7 +81,8 @@ struct Entry<'a> {
 pub(in crate::kinds::kafka) fn new_sink(config: SinkConfig<'_>) -> Box<dyn Sink + '_> {
     Box::new(KafkaSink {
         config,
-        producer: tokio::sync::Mutex::default(),
+        producers: tokio::sync::Mutex::default(),
+        batch_bytes: Mutex::default(),
         unclaimed: Mutex::default(),
         refusals: Mutex::default(),
     })
@@ -92,7 +97,8 @@ impl Sink for KafkaSink<'_> {
         Box::pin(async move {
             let edition = self.config.settings.current_edition();
             let fixed = self.config.encoders[edition].fixed_topic();
-            let producer = self.producer().await?;
+            let batch_bytes = fixed.map_or(MAX_BATCH_BYTES, |topic| self.batch_bytes(topic));
+            let producer = self.producer(batch_bytes).await?;
             let listing = producer.topics(fixed.as_slice(), fixed).await?;
             match fixed.filter(|topic| !listing.contains_key(*topic)) {
                 Some(topic) => Err(Unavailable::new(missing_topic(topic))),
@@ -107,8 +113,8 @@ impl Sink for KafkaSink<'_> {
                 return Ok(());
             };
             let mut request = Request::new(self, &self.config.encoders[first.edition], deliveries);
-            while !request.entries.is_empty() {
-                let producer = self.producer().await?;
+            while let Some(batch_bytes) = request.largest_batch_bytes() {
+                let producer = self.producer(batch_bytes).await?;
                 request.run_round(&producer).await?;
             }
             Ok(())
@@ -117,19 +123,39 @@ impl Sink for KafkaSink<'_> {
 }
 
 impl KafkaSink<'_> {
-    async fn producer(&self) -> Result<Arc<Producer>, Unavailable> {
-        let mut current = self.producer.lock().await;
-        let failure = current.as_deref().and_then(Producer::failure);
-        if let (Some(producer), None) = (&*current, &failure) {
+    async fn producer(&self, batch_bytes: usize) -> Result<Arc<Producer>, Unavailable> {
+        let mut producers = self.producers.lock().await;
+        let mut failures = Vec::new();
+        producers.retain(|_, producer| {
+            let Some(failure) = producer.failure() else {
+                return true;
+            };
+            failures.push(failure);
+            false
+        });
+        for (code, reason) in failures {
+            // A rejection is reported by the request that has the record.
+            if code != Code::GaplessGuarantee {
+                return Err(Unavailable::new(reason));
+            }
+        }
+        if let Some(producer) = producers.get(&batch_bytes) {
             return Ok(Arc::clone(producer));
         }
-        let producer = Arc::new(Producer::start(&self.config, current.as_deref()).await?);
-        *current = Some(Arc::clone(&producer));
-        match failure {
-            // A rejection is reported by the request that has the record.
-            None | Some((Code::GaplessGuarantee, _)) => Ok(producer),
-            Some((_, reason)) => Err(Unavailable::new(reason)),
-        }
+        let producer = Arc::new(Producer::start(&self.config, batch_bytes).await?);
+        producers.insert(batch_bytes, Arc::clone(&producer));
+        Ok(producer)
+    }
+
+    fn batch_bytes(&self, topic: &str) -> usize {
+        let sizes = self.batch_bytes.lock();
+        sizes.get(topic).copied().unwrap_or(MAX_BATCH_BYTES)
+    }
+
+    fn shrink_batches(&self, topic: &str, bytes: usize) {
+        let mut sizes = self.batch_bytes.lock();
+        let size = sizes.entry(topic.to_owned()).or_insert(bytes);
+        *size = bytes.min(*size);
     }
 
     /// An estimate, with a fast codec that compresses about as well as the sink's.
@@ -179,6 +205,12 @@ impl<'a> Request<'a> {
         }
     }
 
+    /// `None` once all messages are settled. Topics with small batches are slow, so they go last.
+    fn largest_batch_bytes(&self) -> Option<usize> {
+        let topics = self.entries.iter().map(|entry| &*entry.topic);
+        topics.map(|topic| self.sink.batch_bytes(topic)).max()
+    }
+
     async fn run_round(&mut self, producer: &Producer) -> Result<(), SendError> {
         let mut enqueued = Ok(());
         if self.entries.iter().all(|entry| entry.report.is_none()) {
@@ -199,6 +231,9 @@ impl<'a> Request<'a> {
         let mut introductions = HashSet::new();
         for index in 0..self.entries.len() {
             let entry = &self.entries[index];
+            if self.sink.batch_bytes(&entry.topic) != producer.batch_bytes {
+                continue;
+            }
             let Some((topic, listed)) = listing.get_key_value(&*entry.topic) else {
                 self.on_unusable_topic(entry, missing_topic(&entry.topic))?;
                 continue;
@@ -218,7 +253,7 @@ impl<'a> Request<'a> {
             if is_first {
                 introductions.insert((topic, partition));
             }
-            match producer.enqueue(topic, partition, &record) {
+            match producer.enqueue(topic, partition, &record, listed.max_bytes) {
                 Ok(report) => self.entries[index].report = Some(report),
                 // No later message may overtake this one.
                 Err(report) => return self.on_report(producer, index, report).await,
@@ -272,6 +307,10 @@ impl<'a> Request<'a> {
                 Ok(())
             }
             Report::Displaced => Ok(()),
+            Report::NeedsBatchBytes(bytes) => {
+                self.sink.shrink_batches(&entry.topic, bytes);
+                Ok(())
+            }
             Report::Failed(
                 Code::UnknownTopic | Code::UnknownPartition | Code::UnknownTopicOrPartition,
             ) => {
