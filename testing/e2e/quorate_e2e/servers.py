@@ -359,6 +359,7 @@ class Kafka(ServerProcess):
         self.tls_port = free_port()
         self.sasl_port = free_port()
         self.controller_port = free_port()
+        self.cluster_id = secrets.token_urlsafe(16)
         self.bootstrap = f"{HOST}:{self.port}"
         self.client_config = {"bootstrap.servers": self.bootstrap, "log_level": 3}
         self.keystore = self.directory / "keystore.pem"
@@ -410,7 +411,7 @@ class Kafka(ServerProcess):
         with self.config_file.open("w") as config:
             config.writelines(f"{key}={value}\n" for key, value in self.settings().items())
         command = java("kafka.tools.StorageTool", "format", "--config", self.config_file)
-        command.append(f"--cluster-id={secrets.token_urlsafe(16)}")
+        command.append(f"--cluster-id={self.cluster_id}")
         credentials = f"[name={self.username},password={self.password}]"
         for mechanism in self.SCRAM_MECHANISMS:
             command += ["--add-scram", f"{mechanism}={credentials}"]
@@ -419,6 +420,18 @@ class Kafka(ServerProcess):
     def command(self):
         # Compression codecs unpack native libraries, which a killed JVM does not delete.
         return java(f"-Djava.io.tmpdir={self.directory}", "kafka.Kafka", self.config_file)
+
+    def second_broker(self):
+        """Returns a broker for this node's cluster, which a `with` block starts."""
+        broker = Kafka(self.pki)
+        broker.cluster_id = self.cluster_id
+        broker.extra_settings = {
+            "node.id": 2,
+            "process.roles": "broker",
+            "controller.quorum.voters": self.settings()["controller.quorum.voters"],
+            "listeners": f"PLAINTEXT://{broker.bootstrap}",
+        }
+        return broker
 
     def create_topic(self, name, partitions=1, config=None):
         """Returns when all partitions serve requests."""

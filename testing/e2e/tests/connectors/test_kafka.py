@@ -1,6 +1,7 @@
 """The Kafka sink and source."""
 
 import base64
+import gzip
 import json
 import re
 import secrets
@@ -8,6 +9,7 @@ import signal
 import struct
 import threading
 import time
+import zlib
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
@@ -118,6 +120,15 @@ def batch_sizes(rig, kafka, suffix):
         while header := batches.read(12):
             _offset, size = struct.unpack(">qi", header)
             yield len(batches.read(size))
+
+
+def legacy_message(magic, offset, value, codec="none"):
+    """In a format from before Kafka 0.11, which brokers still serve but no longer write."""
+    body = bytes([magic, CODECS.index(codec)])
+    if magic == 1:
+        body += struct.pack(">q", int(time.time() * 1000))
+    body += struct.pack(">ii", -1, len(value)) + value
+    return struct.pack(">qiI", offset, len(body) + 4, zlib.crc32(body)) + body
 
 
 def transact(rig, kafka, *transactions):
@@ -409,6 +420,47 @@ def test_source_reads_what_the_java_codecs_compress(rig, kafka, subtests):
             kafka.produce(rig.name + codec, records, {"enable.idempotence": False})
             source.wait_for_worker(delivered=50)
             assert payloads(subscriber.receive(50)) == values
+
+
+def test_source_reads_compressed_batches_of_the_legacy_formats(rig, kafka):
+    url = create_topic(rig, kafka)
+    log = b""
+    for magic, values in enumerate([numbered(3), numbered(3, start=3)]):
+        # The inner offsets are absolute in format 0, and relative in format 1.
+        inner = b"".join(legacy_message(magic, n, value) for n, value in enumerate(values))
+        log += legacy_message(magic, int(values[-1]), gzip.compress(inner), "gzip")
+    kafka.stop()
+    try:
+        [segment] = kafka.directory.glob(f"data/{rig.name}-0/*.log")
+        segment.write_bytes(log)
+        for index in segment.parent.glob("*index"):
+            index.unlink()
+    finally:
+        kafka.start()
+    wait_until("the topic is available", lambda: kafka.is_available(rig.name))
+    assert read_values(rig, kafka) == numbered(6)
+    subscriber = rig.subscriber(rig.name)
+    rig.source(url, start="earliest")
+    assert payloads(subscriber.receive(6)) == numbered(6)
+
+
+def test_source_reports_a_lost_broker_and_reads_from_the_other(rig, pki):
+    kafka = rig.cleanup.enter_context(Kafka(pki))
+    second = rig.cleanup.enter_context(kafka.second_broker())
+    subscriber = rig.subscriber(rig.name)
+    source = rig.source(create_topic(rig, kafka, partitions=2))
+    topic = AdminClient(kafka.client_config).list_topics(rig.name, TIMEOUT_SECONDS).topics[rig.name]
+    led_by = {partition.leader: number for number, partition in topic.partitions.items()}
+    second.stop()
+    lost = f"partition {led_by[2]}"
+    source.wait_until(f"reports {lost}", lambda: lost in (source.worker()["last_error"] or ""))
+    kafka.produce(rig.name, [{"value": "first", "partition": led_by[1]}])
+    assert payloads(subscriber.receive(1)) == [b"first"]
+    assert source.wait_for_worker(delivered=1)["state"] == "failing"
+    second.start()
+    source.wait_for_worker(state="running")
+    kafka.produce(rig.name, [{"value": "second", "partition": led_by[2]}])
+    assert payloads(subscriber.receive(1)) == [b"second"]
 
 
 def test_source_passes_transaction_markers(rig, kafka):
