@@ -158,6 +158,12 @@ pub trait Source: Send {
         Box::pin(async {})
     }
 
+    /// Why some of the server's messages cannot be received, although the connection works. It
+    /// changes only in `receive`, which then returns.
+    fn partial_outage(&self) -> Option<&Unavailable> {
+        None
+    }
+
     /// What the next connection needs in order to continue after the acknowledged messages.
     fn position(&self) -> String;
 

@@ -27,7 +27,7 @@ pub enum State {
     #[default]
     Starting,
     Running,
-    /// Every attempt since this time has failed.
+    /// Every attempt since this time has failed, or a source has had a partial outage.
     Failing(Instant),
     Paused,
 }
@@ -103,8 +103,12 @@ impl Retrier {
         Arc::clone(&self.status)
     }
 
-    pub(super) fn on_success(&mut self) {
+    pub(super) const fn reset_backoff(&mut self) {
         self.consecutive_failures = 0;
+    }
+
+    pub(super) fn on_success(&mut self) {
+        self.reset_backoff();
         self.status().state = State::Running;
         if std::mem::take(&mut self.must_log_recovery) {
             tracing::info!("{} has recovered", self.label);

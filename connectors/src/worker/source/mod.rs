@@ -39,6 +39,8 @@ pub(super) struct SourceWorker<'a> {
     position: watch::Sender<String>,
     /// A connection has chosen where to start, and saving that has yet to succeed.
     has_unsaved_start: bool,
+    /// That of the current connection. The worker shows as failing while it lasts.
+    partial_outage: Option<Unavailable>,
 }
 
 /// The messages that may not be acknowledged yet, by their index in the batch.
@@ -71,6 +73,7 @@ impl<'a> SourceWorker<'a> {
             skips_rejected: settings.is_on(SKIP_REJECTED)?,
             position: watch::Sender::new(position),
             has_unsaved_start: false,
+            partial_outage: None,
         })
     }
 
@@ -110,8 +113,10 @@ impl<'a> SourceWorker<'a> {
         let Some(mut source) = stop.run_until_cancelled(self.connect()).await.transpose()? else {
             return Ok(());
         };
+        self.partial_outage = None;
         while let Some(batch) = stop.run_until_cancelled(self.receive(&mut *source)).await {
             let batch = batch?;
+            self.record_partial_outage(source.partial_outage());
             // It can change without a message, as when a partition is added.
             self.record_position(source.position());
             self.retrier.status().in_flight = 1;
@@ -151,8 +156,27 @@ impl<'a> SourceWorker<'a> {
         if let Ok(batch) = timeout(STABLE_TIME, &mut receiving).await {
             return batch;
         }
-        self.retrier.on_success();
+        self.on_success();
         receiving.await
+    }
+
+    fn on_success(&mut self) {
+        if self.partial_outage.is_some() {
+            self.retrier.reset_backoff();
+        } else {
+            self.retrier.on_success();
+        }
+    }
+
+    fn record_partial_outage(&mut self, outage: Option<&Unavailable>) {
+        if outage == self.partial_outage.as_ref() {
+            return;
+        }
+        self.partial_outage = outage.cloned();
+        match outage {
+            Some(outage) => self.retrier.record_failure(&outage.reason),
+            None => self.retrier.on_success(),
+        }
     }
 
     fn record_position(&self, position: String) {
@@ -169,7 +193,7 @@ impl<'a> SourceWorker<'a> {
             let result = keeping_alive(source, self.settle(&mut unsettled)).await;
             let settled = unsettled.keys().next().copied().unwrap_or(batch.len());
             if settled > acknowledged {
-                self.retrier.on_success();
+                self.on_success();
                 source.acknowledge(settled - acknowledged);
                 acknowledged = settled;
                 self.record_position(source.position());

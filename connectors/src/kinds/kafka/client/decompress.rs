@@ -25,6 +25,7 @@ const MAX_BATCH_RECORDS: usize = 200_000;
 const RESPONSE_BUDGET: usize = 16 << 20;
 /// About what librdkafka allocates for each record.
 const RECORD_OVERHEAD: usize = 512;
+const CODEC_MASK: u8 = 0b111;
 
 /// Random, so that no producer can forge a placeholder.
 static PLACEHOLDER_KEY: LazyLock<[u8; 16]> = LazyLock::new(rand::random);
@@ -171,21 +172,45 @@ fn read(decoder: impl Read, output: &mut Vec<u8>) -> io::Result<()> {
     decoder.read_to_end(output).map(drop)
 }
 
-/// Each record starts with its length, as a zigzag varint of at most five bytes.
 fn count_records(mut records: &[u8]) -> Result<usize, Unreadable> {
+    // A record's length is never zero, whereas the high byte of a legacy message's offset is.
+    let is_legacy = records.first() == Some(&0);
     for count in 0..=MAX_BATCH_RECORDS {
         if records.is_empty() {
             return Ok(count);
         }
-        let last = records.iter().take(5).position(|byte| *byte < 0x80);
-        let (varint, rest) = records.split_at(last.ok_or(Unreadable::Corrupt)? + 1);
-        let mut zigzag = 0;
-        for byte in varint.iter().rev() {
-            zigzag = (zigzag << 7) | usize::from(byte & 0x7f);
-        }
-        records = rest.get(zigzag / 2..).ok_or(Unreadable::Corrupt)?;
+        let rest = if is_legacy {
+            skip_legacy_message(records)
+        } else {
+            skip_record(records)
+        };
+        records = rest.ok_or(Unreadable::Corrupt)?;
     }
     Err(Unreadable::TooLarge)
+}
+
+/// A record starts with its length, as a zigzag varint of at most five bytes.
+fn skip_record(records: &[u8]) -> Option<&[u8]> {
+    let last = records.iter().take(5).position(|byte| *byte < 0x80)?;
+    let (varint, rest) = records.split_at(last + 1);
+    let mut zigzag = 0;
+    for byte in varint.iter().rev() {
+        zigzag = (zigzag << 7) | usize::from(byte & 0x7f);
+    }
+    rest.get(zigzag / 2..)
+}
+
+/// Before Kafka 0.11, a message had an offset, a length, a CRC, its format and its attributes.
+fn skip_legacy_message(messages: &[u8]) -> Option<&[u8]> {
+    let (_offset, rest) = messages.split_first_chunk::<8>()?;
+    let (length, rest) = rest.split_first_chunk::<4>()?;
+    let (message, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+    let [_, _, _, _, format, attributes, ..] = *message else {
+        return None;
+    };
+    // librdkafka would recurse into a nested batch.
+    let is_plain = format <= 1 && (attributes & CODEC_MASK) == 0;
+    is_plain.then_some(rest)
 }
 
 const fn status(buffer: *mut u8) -> c_int {

@@ -4,6 +4,7 @@
 //! - `producer`: one idempotent producer, and what it knows about the topics.
 //! - `size_limits`: asks how large a topic's batches may be.
 //! - `source`: assigns the partitions, and keeps the position.
+//! - `leaders`: finds the partitions that a source cannot reach.
 //! - `reader`: takes records from the consumer, on its thread.
 //! - `decompress`: bounds the memory of compressed batches.
 //! - `thread`: keeps librdkafka's blocking calls off the runtime.
@@ -11,6 +12,7 @@
 
 mod decompress;
 mod events;
+mod leaders;
 mod producer;
 mod reader;
 mod sink;

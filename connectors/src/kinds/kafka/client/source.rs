@@ -8,9 +8,11 @@ use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::KafkaResult;
 use rdkafka::{Offset, TopicPartitionList};
 use tokio::sync::mpsc;
+use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::{Instant, timeout};
 
 use super::events::Events;
+use super::leaders::check_leaders;
 use super::reader::{Batch, Progress, Reader, Unverified};
 use super::thread::Polled;
 use super::{LOOKUP_TIMEOUT, METADATA_INTERVAL, client_config, missing_topic};
@@ -19,6 +21,7 @@ use crate::kinds::kafka::position::{PartitionPosition, Position};
 use crate::kinds::kafka::{SourceConfig, Start};
 
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 struct KafkaSource {
     consumer: Polled<BaseConsumer<Events>>,
@@ -31,6 +34,15 @@ struct KafkaSource {
     assigned: usize,
     listed_at: Instant,
     commit_due: Option<Instant>,
+    leader_check: LeaderCheck,
+    /// From the latest check.
+    partial_outage: Option<Unavailable>,
+}
+
+/// It runs in the background, so that the reachable partitions do not wait for it.
+enum LeaderCheck {
+    Due(Instant),
+    Running(oneshot::Receiver<Result<(), Unavailable>>),
 }
 
 pub(in crate::kinds::kafka) fn connect_source(
@@ -67,6 +79,8 @@ pub(in crate::kinds::kafka) fn connect_source(
             assigned: 0,
             listed_at: Instant::now(),
             commit_due: None,
+            leader_check: LeaderCheck::Due(Instant::now()),
+            partial_outage: None,
         };
         let count = source.list_partitions(config.start).await?;
         if !config.context.is_connection_test {
@@ -170,6 +184,30 @@ impl KafkaSource {
         Ok(self.consumer.commit(&offsets, CommitMode::Async)?)
     }
 
+    /// Starts or finishes a check. Returns whether `partial_outage` has changed.
+    fn poll_leader_check(&mut self) -> Result<bool, Unavailable> {
+        let outage = match &mut self.leader_check {
+            LeaderCheck::Due(due) => {
+                if *due <= Instant::now() {
+                    let topic = self.position.topic.clone();
+                    let check = self
+                        .consumer
+                        .call(move |client| check_leaders(client, &topic))?;
+                    self.leader_check = LeaderCheck::Running(check);
+                }
+                return Ok(false);
+            }
+            LeaderCheck::Running(check) => match check.try_recv() {
+                Err(TryRecvError::Empty) => return Ok(false),
+                result => result?.err(),
+            },
+        };
+        self.leader_check = LeaderCheck::Due(Instant::now() + LEADER_CHECK_INTERVAL);
+        let has_changed = outage != self.partial_outage;
+        self.partial_outage = outage;
+        Ok(has_changed)
+    }
+
     async fn next_batch(&mut self) -> Result<Batch, Unavailable> {
         loop {
             if self.listed_at.elapsed() >= METADATA_INTERVAL {
@@ -178,6 +216,9 @@ impl KafkaSource {
             }
             if self.commit_due.is_some_and(|due| due <= Instant::now()) {
                 self.commit()?;
+            }
+            if self.poll_leader_check()? {
+                return Ok(Batch::default());
             }
             let receiving = timeout(COMMIT_INTERVAL, self.batches.recv());
             if let Ok(batch) = self.consumer.context().unless_down(receiving).await? {
@@ -205,6 +246,10 @@ impl Source for KafkaSource {
         }
         self.commit_due
             .get_or_insert(Instant::now() + COMMIT_INTERVAL);
+    }
+
+    fn partial_outage(&self) -> Option<&Unavailable> {
+        self.partial_outage.as_ref()
     }
 
     fn position(&self) -> String {
