@@ -535,10 +535,11 @@ def test_source_resumes_after_a_kill(rig, kafka):
     assert stored().count(b"saved") == 1
 
 
-def test_source_skips_nothing_of_a_recreated_topic(rig, kafka):
+@pytest.mark.parametrize("last_value", ["old", "0"], ids=["changed", "equal"])
+def test_source_skips_nothing_of_a_recreated_topic(rig, kafka, last_value):
     subscriber = rig.subscriber(rig.name)
     source = rig.source(create_topic(rig, kafka))
-    produce(rig, kafka, ["old"])
+    produce(rig, kafka, [last_value])
     subscriber.receive(1)
     source.run("pause")
     kafka.delete_topic(rig.name)
