@@ -143,6 +143,7 @@ fn open_source(settings: &Settings, position: String) -> OpenedSource<'_> {
         start = Start::Earliest;
     } else {
         position.topic = topic;
+        position.topic_id = None;
         position.partitions.clear();
     }
     Ok(connect_source(SourceConfig {

@@ -1,4 +1,4 @@
-//! The offsets of a source. Version 0.3 reads and writes the same format.
+//! The offsets of a source. Version 0.3 reads and writes the same format, but drops `topic_id`.
 
 use quorate_model::stable_hash::stable_hash;
 use serde::{Deserialize, Serialize};
@@ -8,6 +8,9 @@ use crate::settings::InvalidSetting;
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Position {
     pub(super) topic: String,
+    /// That of the topic to which the offsets belong, if Kafka has told it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) topic_id: Option<String>,
     pub(super) partitions: Vec<PartitionPosition>,
 }
 
@@ -37,7 +40,7 @@ impl Position {
     }
 
     pub(super) fn encode(&self) -> String {
-        // Serialisation cannot fail: the fields are a string and numbers.
+        // Serialisation cannot fail: the fields are strings and numbers.
         serde_json::to_string(self).unwrap_or_default()
     }
 }

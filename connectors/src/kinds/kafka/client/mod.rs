@@ -5,6 +5,7 @@
 //! - `size_limits`: asks how large a topic's batches may be.
 //! - `source`: assigns the partitions, and keeps the position.
 //! - `leaders`: finds the partitions that a source cannot reach.
+//! - `topic_id`: tells a topic from an earlier one of the same name.
 //! - `reader`: takes records from the consumer, on its thread.
 //! - `decompress`: bounds the memory of compressed batches.
 //! - `thread`: keeps librdkafka's blocking calls off the runtime.
@@ -19,6 +20,7 @@ mod sink;
 mod size_limits;
 mod source;
 mod thread;
+mod topic_id;
 
 use std::time::Duration;
 

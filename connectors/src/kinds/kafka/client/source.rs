@@ -15,6 +15,7 @@ use super::events::Events;
 use super::leaders::check_leaders;
 use super::reader::{Batch, Progress, Reader, Unverified};
 use super::thread::Polled;
+use super::topic_id::topic_id;
 use super::{LOOKUP_TIMEOUT, METADATA_INTERVAL, client_config, missing_topic};
 use crate::contract::{Attempt, Incoming, Source, Unavailable};
 use crate::kinds::kafka::position::{PartitionPosition, Position};
@@ -117,10 +118,37 @@ impl KafkaSource {
         if count == 0 {
             return Err(Unavailable::new(missing_topic(&self.position.topic)));
         }
+        self.check_topic_id().await?;
         if count > self.position.partitions.len() {
             self.extend_position(count, start).await?;
         }
         Ok(count)
+    }
+
+    /// Forgets the offsets if they belong to an earlier topic of the same name.
+    async fn check_topic_id(&mut self) -> Result<(), Unavailable> {
+        let topic = self.position.topic.clone();
+        let lookup = self.call(move |consumer| Ok(topic_id(consumer.client(), &topic)));
+        let Some(id) = lookup.await? else {
+            return Ok(());
+        };
+        let stored = self.position.topic_id.as_ref();
+        if stored.is_some_and(|stored| *stored != id) {
+            let topic = self.position.topic.as_str();
+            if self.assigned > 0 {
+                // The next connection starts over, without the records that this one has fetched.
+                return Err(Unavailable::new(format!(
+                    "the Kafka topic `{topic}` has been replaced"
+                )));
+            }
+            tracing::warn!(
+                topic,
+                "a source's Kafka topic has been replaced; continuing with the earliest record"
+            );
+            self.position.partitions.clear();
+        }
+        self.position.topic_id = Some(id);
+        Ok(())
     }
 
     async fn extend_position(&mut self, count: usize, start: Start) -> Result<(), Unavailable> {
