@@ -12,7 +12,8 @@ use quorate_model::message_log::{
     Addressees, Author, FetchedMessage, LoggedFor, MessageBatchWriter, Record,
 };
 use quorate_model::object::{
-    BirthBatch, BirthCursor, BirthPage, BirthTables, Object, ObjectKind, ObjectName, ObjectSpec,
+    BirthBatch, BirthCursor, BirthPage, BirthTables, NodeEvent, Object, ObjectKind, ObjectName,
+    ObjectSpec,
 };
 use quorate_model::retained::QoS;
 use quorate_model::tenant::TenantId;
@@ -41,6 +42,7 @@ struct State {
     tenant: TenantId,
     /// Totals of what has been recorded, and of what has been loaded.
     events: usize,
+    event_bytes: usize,
     page_bytes: usize,
 }
 
@@ -49,6 +51,7 @@ impl BirthStore for Cores {
         let state = &mut *self.0.lock();
         state.revision += 1;
         state.events += batch.events.len();
+        state.event_bytes += batch.events.iter().map(NodeEvent::bytes).sum::<usize>();
         let revision = Revision::new(state.revision);
         state.tables.record(&batch, state.tenant, revision);
         Box::pin(async { Ok(()) })
@@ -433,6 +436,81 @@ fn events_of_a_node_do_not_grow_with_its_messages() {
         rig.deliver(&messages.join(", "));
         assert!(cores.0.lock().events <= 4);
     }
+}
+
+#[test]
+fn repeated_birth_is_recorded_without_its_metrics() {
+    let cores = Cores::default();
+    let mut rig = Rig::new(&cores, Share::WHOLE);
+    let script = format!("NBIRTH/n 0 {}, NDATA/n 1, NDEATH/n", "x".repeat(100_000));
+    rig.deliver(&script);
+    cores.0.lock().event_bytes = 0;
+    for _ in 0..10 {
+        assert_eq!(rig.deliver(&script), "x");
+        rig.replace_worker();
+    }
+    assert!(cores.0.lock().event_bytes < 20_000);
+}
+
+#[test]
+fn repeated_birth_has_names_although_another_partition_has_expired_its_row() {
+    let cores = Cores::default();
+    let [mut quiet, mut busy] = [0, 1].map(|index| {
+        let share = Share {
+            partition: index,
+            index,
+            count: 2,
+            is_closed: false,
+        };
+        Rig::new(&cores, share)
+    });
+    quiet.deliver("NBIRTH/n 0 a");
+    busy.time = Timestamp::new(40 * DAY_MS);
+    for node in 0..9 {
+        busy.deliver(&format!("NBIRTH/{node} 0 {}", "x".repeat(1_000_000)));
+    }
+    quiet.time = busy.time;
+    assert_eq!(quiet.deliver("NBIRTH/n 0 a, NDATA/n 1"), "a");
+}
+
+#[test]
+fn loop_of_births_costs_only_its_client_and_only_while_it_lasts() {
+    let cores = Cores::default();
+    let mut rig = Rig::new(&cores, Share::WHOLE);
+    let large = "x".repeat(1_000_000);
+    rig.client = "flood";
+    rig.deliver("NBIRTH/other 0 o");
+    for name in ["a", "b"].repeat(30) {
+        rig.deliver(&format!("NBIRTH/f 0 {name}{large}"));
+    }
+    assert!(cores.0.lock().event_bytes < 52_000_000);
+    assert_eq!(rig.deliver("NDATA/f 1, NDATA/other 1"), "?o");
+
+    let small = ["NBIRTH/f 0 c, NDATA/f 1, NDEATH/f"; 1_000].join(", ");
+    rig.deliver(&small);
+    cores.0.lock().events = 0;
+    assert_eq!(rig.deliver(&small), "?".repeat(1_000));
+    assert!(cores.0.lock().events <= 4);
+
+    rig.client = "edge";
+    assert_eq!(rig.deliver(&format!("NBIRTH/n 0 {large}, NDATA/n 1")), "x");
+    rig.client = "flood";
+    rig.time = Timestamp::new(60_000);
+    assert_eq!(rig.deliver(&format!("NBIRTH/f 0 {large}, NDATA/f 1")), "x");
+}
+
+#[test]
+fn data_of_unknown_nodes_and_devices_is_not_recorded() {
+    let cores = Cores::default();
+    let mut rig = Rig::new(&cores, Share::WHOLE);
+    rig.deliver("DBIRTH/n/d 0 a");
+    cores.0.lock().event_bytes = 0;
+    for number in 1..200 {
+        rig.publish(&format!("NDATA/m{number} 1, NDEATH/k{number}"));
+        rig.publish(&format!("DDATA/n/e{number} {number}"));
+    }
+    assert!(rig.deliver("DDATA/n/d 200").ends_with("?a"));
+    assert!(cores.0.lock().event_bytes < 1_000);
 }
 
 #[test]
