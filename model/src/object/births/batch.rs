@@ -16,6 +16,8 @@ pub struct BirthBatch {
     /// The batch is ignored unless the partition's mark is here, so each message counts once.
     pub from: Offset,
     pub to: BirthMark,
+    /// That of the last message.
+    pub time: Timestamp,
     /// In the order of their offsets.
     pub events: Vec<NodeEvent>,
 }
@@ -60,6 +62,8 @@ pub struct Birth {
     pub topic: String,
     /// The names, aliases and types, in a format of the worker. Empty if there are none.
     pub metrics: Vec<u8>,
+    /// Stands for `metrics`: the hash of the topic's last version in this partition.
+    pub repeats: Option<u64>,
     pub payer: BirthPayer,
 }
 
@@ -69,6 +73,15 @@ impl Birth {
 }
 
 impl NodeEvent {
+    pub const fn birth_mut(&mut self) -> Option<&mut Birth> {
+        match &mut self.kind {
+            NodeEventKind::NodeBirth { birth, .. } | NodeEventKind::DeviceBirth(birth) => {
+                Some(birth)
+            }
+            NodeEventKind::Death { .. } | NodeEventKind::Data { .. } => None,
+        }
+    }
+
     pub fn bytes(&self) -> usize {
         let of_kind = match &self.kind {
             NodeEventKind::NodeBirth { birth, .. } | NodeEventKind::DeviceBirth(birth) => {

@@ -112,10 +112,13 @@ impl BirthTables {
         page
     }
 
-    /// Does nothing unless the batch continues the previous one of its partition. `tenant` is that
-    /// of the sink.
+    /// Does nothing unless the batch continues the previous one of its partition, and repeats only
+    /// births that are still stored. `tenant` is that of the sink.
     pub fn record(&mut self, batch: &BirthBatch, tenant: TenantId, revision: Revision) {
         let partition = batch.partition.partition_number();
+        let Some(events) = self.with_repeated_metrics(batch) else {
+            return;
+        };
         let mut ledger = Ledger::open(self, batch.partition.object(), tenant, revision);
         if ledger.mark(partition).next != batch.from {
             return;
@@ -125,15 +128,29 @@ impl BirthTables {
             partition,
             first_of_generation: batch.first_of_generation,
         };
-        for event in &batch.events {
+        for event in &events {
             recorder.record(event);
         }
         // The time of a message keeps a sink that lags from expiring what it has yet to use.
-        if let Some(last) = batch.events.last() {
-            ledger.expire(last.time);
-        }
+        ledger.expire(batch.time);
         ledger.set_mark(partition, batch.to);
         ledger.close();
+    }
+
+    /// The batch's events, with the metrics that it omits. `None` if one of those has been removed.
+    fn with_repeated_metrics(&self, batch: &BirthBatch) -> Option<Vec<NodeEvent>> {
+        let sink = batch.partition.object();
+        let partition = batch.partition.partition_number();
+        let mut events = batch.events.clone();
+        for birth in events.iter_mut().filter_map(NodeEvent::birth_mut) {
+            let Some(hash) = birth.repeats.take() else {
+                continue;
+            };
+            let key = BirthKey::new(sink, &birth.topic, partition);
+            let last = self.histories.get(&key)?.versions.last();
+            birth.metrics = last.filter(|last| last.hash == hash)?.metrics.to_vec();
+        }
+        Some(events)
     }
 
     /// Removes the sink's rows on the topics that `is_kept` rejects.

@@ -153,12 +153,16 @@ impl BirthKey {
 }
 
 impl BirthVersion {
+    pub fn hash_of(metrics: &[u8]) -> u64 {
+        stable_hash(0, metrics)
+    }
+
     pub(super) fn new(from: Offset, added: Revision, metrics: &[u8]) -> Self {
         Self {
             from,
             added,
             metrics: metrics.into(),
-            hash: stable_hash(0, metrics),
+            hash: Self::hash_of(metrics),
         }
     }
 }

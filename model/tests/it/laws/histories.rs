@@ -576,6 +576,7 @@ fn births() -> impl Strategy<Value = BirthBatch> {
         ("[ab]", "[ab]?", 0..2_u64, 0..2_u64).prop_map(|(topic, metrics, holder, client)| Birth {
             topic,
             metrics: metrics.into_bytes(),
+            repeats: None,
             payer: BirthPayer { holder, client },
         })
     };
@@ -610,6 +611,7 @@ fn births() -> impl Strategy<Value = BirthBatch> {
             next: Offset::new(next),
             ..BirthMark::default()
         },
+        time: Timestamp::new(next),
         events,
     })
 }

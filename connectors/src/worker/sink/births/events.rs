@@ -1,27 +1,40 @@
 //! Sums up a read for the cores, which decide from it which Sparkplug birth is in force.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::ops::Bound;
 
-use quorate_model::ids::{StreamOffset, TenantId};
+use quorate_model::ids::{StreamOffset, TenantId, Timestamp};
 use quorate_model::message_log::{FetchedMessage, Record};
-use quorate_model::object::{Birth, BirthMark, BirthPayer, NodeEvent, NodeEventKind};
+use quorate_model::object::{
+    Birth, BirthMark, BirthPayer, BirthVersion, NodeEvent, NodeEventKind, Object,
+};
 use quorate_model::stable_hash::stable_hash;
 use quorate_model::tenant;
 use quorate_rules::sparkplug::{self, Aliases, Kind, Topic};
 
-/// A command ends with the event that reaches this size.
+use super::{Histories, checks_seq};
+use crate::worker::sink::allowance::Allowances;
+
+/// A command ends with the event that reaches this size, including the metrics that it omits.
 const COMMAND_BYTES: usize = 256 * 1024;
 
 /// The events of one command.
-pub(super) struct NodeEvents {
+pub(super) struct NodeEvents<'a> {
     /// That of the sink.
     tenant: TenantId,
     checks_seq: bool,
-    /// After the last message that was added.
+    partition: u8,
+    allowances: &'a mut Allowances,
+    /// After the last message that was added, and the time of that.
     mark: BirthMark,
+    time: Timestamp,
     events: Vec<NodeEvent>,
     /// The index of each edge node's last event, and how that began.
     latest: HashMap<String, (usize, Start)>,
+    /// The topics of the births in `events`.
+    born: HashSet<String>,
+    /// The nodes whose chain has been ended for lack of allowance, and that have had no birth since.
+    muted: HashSet<String>,
     bytes: usize,
 }
 
@@ -38,14 +51,24 @@ enum Start {
     Gap,
 }
 
-impl NodeEvents {
-    pub(super) fn new(tenant: TenantId, checks_seq: bool, mark: BirthMark) -> Self {
+impl<'a> NodeEvents<'a> {
+    pub(super) fn new(
+        sink: &Object,
+        partition: u8,
+        mark: BirthMark,
+        allowances: &'a mut Allowances,
+    ) -> Self {
         Self {
-            tenant,
-            checks_seq,
+            tenant: sink.name.tenant(),
+            checks_seq: checks_seq(sink),
+            partition,
+            allowances,
             mark,
+            time: Timestamp::default(),
             events: Vec::new(),
             latest: HashMap::new(),
+            born: HashSet::new(),
+            muted: HashSet::new(),
             bytes: 0,
         }
     }
@@ -54,12 +77,18 @@ impl NodeEvents {
         self.bytes >= COMMAND_BYTES
     }
 
-    pub(super) fn finish(self) -> (BirthMark, Vec<NodeEvent>) {
-        (self.mark, self.events)
+    pub(super) fn finish(self) -> (BirthMark, Timestamp, Vec<NodeEvent>) {
+        (self.mark, self.time, self.events)
     }
 
-    /// Ignores a message that has been examined already.
-    pub(super) fn add(&mut self, message: &FetchedMessage<'_>, number: StreamOffset) {
+    /// Ignores a message that has been examined already. `stored` must have all births that
+    /// the cores had at the first mark.
+    pub(super) fn add(
+        &mut self,
+        message: &FetchedMessage<'_>,
+        number: StreamOffset,
+        stored: &Histories,
+    ) {
         if message.offset < self.mark.next {
             return;
         }
@@ -70,9 +99,38 @@ impl NodeEvents {
             next_number: StreamOffset::new(number.get() + 1),
             missed: self.mark.missed.saturating_add(skipped),
         };
-        let Some(event) = self.describe(message) else {
+        self.time = message.time;
+        self.allowances.advance(message.time);
+        let Some(record) = Record::decode(message.body) else {
             return;
         };
+        let Some(mut event) = self.describe(message, &record) else {
+            return;
+        };
+        // A node without births has no names to lose.
+        let is_known = self.latest.contains_key(&event.node) || has_births(stored, &event.node);
+        if !is_known && event.birth_mut().is_none() {
+            return;
+        }
+        let client = record.author.client_key();
+        if let NodeEventKind::Data { births, .. } = &mut event.kind {
+            births.retain(|topic| stored.contains_key(topic.as_str()) || self.born.contains(topic));
+        } else if self.allowances.has_room(client) {
+            if let Some(birth) = event.birth_mut() {
+                self.bytes += omit_stored_metrics(birth, stored, self.partition);
+                self.born.insert(birth.topic.clone());
+                self.muted.remove(&event.node);
+            }
+            self.allowances.charge(client, event.bytes());
+        } else if is_known && self.muted.insert(event.node.clone()) {
+            event.kind = self.end_of_chain(&event.node, &record);
+        } else {
+            return;
+        }
+        self.push(event);
+    }
+
+    fn push(&mut self, event: NodeEvent) {
         let mut start = Start::Unknown;
         if let Some(&(index, run_start)) = self.latest.get(&event.node) {
             let run = &mut self.events[index];
@@ -91,24 +149,21 @@ impl NodeEvents {
     }
 
     /// `None` unless an edge node publishes on the topic.
-    fn describe(&self, message: &FetchedMessage<'_>) -> Option<NodeEvent> {
+    fn describe(&self, message: &FetchedMessage<'_>, record: &Record<'_>) -> Option<NodeEvent> {
         let (prefix, plain) = tenant::split(message.topic);
         let topic = Topic::parse(plain)?;
-        let record = Record::decode(message.body)?;
-        let session = || {
-            let number = sparkplug::birth_death_seq(record.payload).unwrap_or(u64::MAX);
-            stable_hash(record.author.client_key(), &number.to_le_bytes())
-        };
         let seq = sparkplug::seq(record.payload).filter(|_| self.checks_seq);
         let kind = match topic.kind {
             Kind::NodeCommand | Kind::DeviceCommand => return None,
             Kind::NodeBirth => NodeEventKind::NodeBirth {
-                birth: self.birth(message.topic, &record),
-                session: session(),
+                birth: self.birth(message.topic, record),
+                session: session(record),
             },
-            Kind::NodeDeath => NodeEventKind::Death { session: session() },
+            Kind::NodeDeath => NodeEventKind::Death {
+                session: session(record),
+            },
             Kind::DeviceBirth if is_storable(message.topic) => {
-                NodeEventKind::DeviceBirth(self.birth(message.topic, &record))
+                NodeEventKind::DeviceBirth(self.birth(message.topic, record))
             }
             // Without a birth to store or to use, a message still takes a number.
             Kind::NodeData | Kind::DeviceData | Kind::DeviceBirth | Kind::DeviceDeath => {
@@ -139,12 +194,63 @@ impl NodeEvents {
         Birth {
             topic: topic.to_owned(),
             metrics: metrics.unwrap_or_default(),
-            payer: BirthPayer {
-                holder: record.author.holder_key_in(self.tenant, topic),
-                client: record.author.client_key(),
-            },
+            repeats: None,
+            payer: self.payer(topic, record),
         }
     }
+
+    /// An `NBIRTH` without metrics, which also ends the births of the node's devices.
+    fn end_of_chain(&self, node: &str, record: &Record<'_>) -> NodeEventKind {
+        NodeEventKind::NodeBirth {
+            birth: Birth {
+                topic: node.to_owned(),
+                metrics: Vec::new(),
+                repeats: None,
+                payer: self.payer(node, record),
+            },
+            session: session(record),
+        }
+    }
+
+    fn payer(&self, topic: &str, record: &Record<'_>) -> BirthPayer {
+        BirthPayer {
+            holder: record.author.holder_key_in(self.tenant, topic),
+            client: record.author.client_key(),
+        }
+    }
+}
+
+fn session(record: &Record<'_>) -> u64 {
+    let number = sparkplug::birth_death_seq(record.payload).unwrap_or(u64::MAX);
+    stable_hash(record.author.client_key(), &number.to_le_bytes())
+}
+
+/// Whether the node with this `NBIRTH` topic, or one of its devices, has a history.
+fn has_births(stored: &Histories, node: &str) -> bool {
+    if stored.contains_key(node) {
+        return true;
+    }
+    let Some((group, name)) = node.rsplit_once("/NBIRTH/") else {
+        unreachable!("a node is known by the topic of its NBIRTH");
+    };
+    let devices = format!("{group}/DBIRTH/{name}/");
+    let from = (Bound::Included(devices.as_str()), Bound::Unbounded);
+    let first = stored.range::<str, _>(from).next();
+    first.is_some_and(|(topic, _)| topic.starts_with(devices.as_str()))
+}
+
+/// Refers to the topic's last version, if the birth repeats that. Returns the bytes that it saves.
+fn omit_stored_metrics(birth: &mut Birth, stored: &Histories, partition: u8) -> usize {
+    let by_partition = stored.get(birth.topic.as_str());
+    let history = by_partition.and_then(|histories| histories.get(&partition));
+    let Some(last) = history.and_then(|history| history.versions.last()) else {
+        return 0;
+    };
+    if last.hash != BirthVersion::hash_of(&birth.metrics) {
+        return 0;
+    }
+    birth.repeats = Some(last.hash);
+    std::mem::take(&mut birth.metrics).len()
 }
 
 const fn is_storable(topic: &str) -> bool {

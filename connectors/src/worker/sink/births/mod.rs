@@ -9,7 +9,7 @@ mod events;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +27,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep};
 
 use self::events::{NodeEvents, birth_topic};
+use super::allowance::Allowances;
 use crate::contract::Unavailable;
 use crate::settings::{SPARKPLUG_SEQ, Share};
 use crate::worker::birth_store::BirthStore;
@@ -37,9 +38,13 @@ const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between two reads if the shard would end a wait at once, or cannot be reached.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// What one client's births and deaths may add to the metadata log: 64 KB a second, after twice as
+/// much as it can store.
+const BYTES_PER_MILLISECOND: u64 = 64;
+const BURST_BYTES: u64 = 48 << 20;
 
 /// By topic and partition.
-type Histories = HashMap<Arc<str>, BTreeMap<u8, History>>;
+type Histories = BTreeMap<Arc<str>, BTreeMap<u8, History>>;
 
 pub(in crate::worker) struct Births {
     share: Share,
@@ -48,13 +53,14 @@ pub(in crate::worker) struct Births {
     renewal: tokio::sync::Mutex<Renewal>,
 }
 
-#[derive(Default)]
 struct Renewal {
     /// The cache has all changes up to this revision.
     revision: Revision,
     /// The cache is right for all messages before this mark. `None` before the first renewal.
     mark: Option<BirthMark>,
     warned: Option<Instant>,
+    /// By client, as of the mark.
+    allowances: Allowances,
 }
 
 /// A parsed [`BirthHistory`].
@@ -76,7 +82,12 @@ impl Births {
         Self {
             share,
             histories: Mutex::default(),
-            renewal: tokio::sync::Mutex::default(),
+            renewal: tokio::sync::Mutex::new(Renewal {
+                revision: Revision::default(),
+                mark: None,
+                warned: None,
+                allowances: Allowances::new(BYTES_PER_MILLISECOND, BURST_BYTES),
+            }),
         }
     }
 
@@ -155,15 +166,16 @@ impl Births {
             None => self.load(store, sink, &mut renewal).await?,
         };
         loop {
-            let mut events = NodeEvents::new(sink.name.tenant(), checks_seq(sink), mark);
+            let mut allowances = renewal.allowances.clone();
+            let mut events = NodeEvents::new(sink, self.share.partition, mark, &mut allowances);
             for (message, number) in read.batch.messages().zip(numbers) {
                 if events.is_full() {
                     break;
                 }
-                events.add(&message, *number);
+                events.add(&message, *number, &self.histories.lock());
                 consume_budget().await;
             }
-            let (to, events) = events.finish();
+            let (to, time, events) = events.finish();
             if to == mark {
                 return Ok(());
             }
@@ -173,15 +185,23 @@ impl Births {
                 first_of_generation: self.first_of_generation(),
                 from: mark.next,
                 to,
+                time,
                 events,
             };
             store.record(batch).await?;
-            // Either this batch has moved the mark, or that of another worker.
+            let known = renewal.revision;
             let moved = self.load(store, sink, &mut renewal).await?;
+            if moved == mark && renewal.revision > known {
+                // The batch has repeated a birth that another partition had removed.
+                continue;
+            }
+            // Either this batch has moved the mark, or that of another worker.
             if moved.next <= mark.next {
                 return Err(Unavailable::new("the sink's Sparkplug births were reset"));
             }
             mark = moved;
+            allowances.forget_repaid();
+            renewal.allowances = allowances;
         }
     }
 
