@@ -395,6 +395,27 @@ async fn payloads_that_exceed_the_budget_do_not_precede_other_publishers() {
     }
 }
 
+/// Rules take no time here, so the test counts how many messages the rule has excluded before the
+/// bystander is served.
+#[tokio::test(start_paused = true)]
+async fn flood_is_not_filtered_before_other_publishers_are_served() {
+    const PAIRS: usize = 8_000;
+    let rule = Some(r#"SELECT * FROM "t" WHERE pad('', 16000) <> '' AND payload.n > 0"#);
+    let rig = Rig::new(Setup { rule, ..BATCHED });
+    for _ in 0..PAIRS {
+        rig.publish(1, 1, GOOD);
+        rig.publish(1, 1, EXCLUDED);
+    }
+    rig.run(async {
+        rig.expect_prompt_bystander().await;
+        let skipped = rig.status.lock().skipped as usize;
+        assert!(skipped < PAIRS / 2, "{skipped}");
+        rig.drain_within(60).await;
+    })
+    .await;
+    assert_eq!(rig.totals(), (PAIRS + 1, 0));
+}
+
 #[tokio::test(start_paused = true)]
 async fn concurrency_grows_for_a_distant_target() {
     let rig = Rig::new(SINGLE);
