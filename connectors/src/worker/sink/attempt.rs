@@ -66,9 +66,8 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// The outcome of a message that need not wait for the target, as far as its topic and the
-    /// rule's conditions show that. All publishers wait for this, so a resting one is not evaluated.
-    pub(super) fn screen(
+    /// The outcome of a message that need not wait for the target, as far as its topic shows that.
+    pub(super) fn screen_topic(
         &self,
         stored: &FetchedMessage<'_>,
         edition: EditionId,
@@ -80,9 +79,15 @@ impl<'a> Evaluator<'a> {
         if let Err(reason) = settings.check_topic(stored.topic) {
             return Some(Outcome::Invalid(reason.to_owned()));
         }
-        if !has_filter(settings) || self.effort.rest_of(publisher(stored)).is_some() {
-            return None;
-        }
+        None
+    }
+
+    /// The same, as far as the rule shows that.
+    pub(super) fn screen_by_rule(
+        &self,
+        stored: &FetchedMessage<'_>,
+        edition: EditionId,
+    ) -> Option<Outcome> {
         let message = Message::decode(stored, self.clock, &self.tenants)?;
         match self.prepare(&message, stored, edition) {
             Ok(deliveries) => deliveries.is_empty().then_some(Outcome::Skipped),

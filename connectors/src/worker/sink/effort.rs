@@ -99,6 +99,13 @@ impl Effort {
         self.spent.fetch_add(work, Ordering::Relaxed);
     }
 
+    /// Also returns the work that `evaluate` has charged.
+    pub(super) fn measure<T>(&self, evaluate: impl FnOnce() -> T) -> (T, usize) {
+        let before = self.spent.load(Ordering::Relaxed);
+        let result = evaluate();
+        (result, self.spent.load(Ordering::Relaxed) - before)
+    }
+
     /// Gives the publisher of a message whose rule has failed a rest of several times that work.
     pub(super) fn blame(&self, publisher: LaneKey, work: usize) {
         if work < MIN_WASTE {

@@ -6,7 +6,7 @@
 //!   does not fill the sink while its target is down or slow. It also finds Sparkplug births before
 //!   a limit can remove them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_model::ids::{Offset, StreamOffset};
@@ -14,17 +14,24 @@ use quorate_model::message_log::objects::{ObjectOutcomes, SinkBatch};
 use quorate_model::message_log::{FetchedMessage, MessageBatch};
 use tokio::time::Instant;
 
+use super::allowance::Allowances;
 use super::attempt::{Evaluator, has_filter};
 use super::outcomes::publisher;
 use super::reader::SinkReader;
 use super::window::{HeldAs, LaneKey, Loaded, Window};
 use crate::contract::{Order, Outcome};
-use crate::settings::Settings;
+use crate::settings::{EditionId, Settings};
 
 /// The sweep starts once the scan has not reached the end of the sink for this long.
 const MAX_HEALTHY_LAG: Duration = Duration::from_secs(2);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_LOADED_RETRIES: usize = 4_096;
+/// The work that screening may take for one publisher: a quarter of a CPU, after about 32 ms.
+const WORK_PER_MILLISECOND: u64 = 256 << 10;
+const BURST_WORK: u64 = 32 << 20;
+/// This much of each message's work is not charged, because reading it costs about as much.
+const FREE_WORK: usize = 8 << 10;
+const MAX_UNSCREENED_PUBLISHERS: usize = 1_024;
 
 /// How far the scan had come when a refill started.
 #[derive(Clone, Copy)]
@@ -60,6 +67,10 @@ pub(super) struct Intake<'a> {
     /// The pending messages from when they are read until their outcome is committed.
     loaded_retries: BTreeSet<Offset>,
     screened: Screened,
+    allowances: Allowances,
+    /// The latest message of each publisher that has exceeded its allowance. Later reads do not
+    /// apply the rule up to there either, or they would take the time from the scan.
+    unscreened: BTreeMap<LaneKey, Offset>,
 }
 
 impl<'a> Intake<'a> {
@@ -72,6 +83,8 @@ impl<'a> Intake<'a> {
             next_sweep: Instant::now() + MAX_HEALTHY_LAG,
             loaded_retries: BTreeSet::new(),
             screened: Screened::default(),
+            allowances: Allowances::new(WORK_PER_MILLISECOND, BURST_WORK),
+            unscreened: BTreeMap::new(),
         }
     }
 
@@ -194,11 +207,55 @@ impl<'a> Intake<'a> {
                 self.load(&evaluator, &stored, lane, HeldAs::AfterCursor, window);
             } else if stored.offset >= self.swept {
                 let edition = self.reader.settings.edition_of(&stored, false);
-                if evaluator.screen(&stored, edition) == Some(Outcome::Skipped) {
+                if self.screen(&evaluator, &stored, edition) == Some(Outcome::Skipped) {
                     self.exclude(stored.offset, HeldAs::AfterCursor);
                 }
             }
         }
+        self.allowances.forget_repaid();
+        if !self.unscreened.is_empty() {
+            let cursor = window.cursor();
+            self.unscreened.retain(|_, latest| *latest >= cursor);
+        }
+    }
+
+    /// The outcome of a message that need not wait for the target. All publishers wait for this, so
+    /// the rule is left to the request if the publisher is resting or has used up its allowance.
+    fn screen(
+        &mut self,
+        evaluator: &Evaluator<'_>,
+        stored: &FetchedMessage<'_>,
+        edition: EditionId,
+    ) -> Option<Outcome> {
+        if let Some(outcome) = evaluator.screen_topic(stored, edition) {
+            return Some(outcome);
+        }
+        if !has_filter(self.reader.settings.edition(edition)) {
+            return None;
+        }
+        let effort = self.reader.effort;
+        let key = publisher(stored);
+        let latest_unscreened = self.unscreened.get(&key).copied();
+        let was_left_out = latest_unscreened.is_some_and(|latest| stored.offset <= latest);
+        if was_left_out || effort.rest_of(key).is_some() {
+            return None;
+        }
+        if stored.offset < self.swept {
+            // The first read has paid for it.
+            return evaluator.screen_by_rule(stored, edition);
+        }
+        self.allowances.advance(stored.time);
+        if !self.allowances.has_room(key) {
+            if latest_unscreened.is_some() || self.unscreened.len() < MAX_UNSCREENED_PUBLISHERS {
+                self.unscreened.insert(key, stored.offset);
+            }
+            return None;
+        }
+        let (outcome, work) = effort.measure(|| evaluator.screen_by_rule(stored, edition));
+        if work > FREE_WORK {
+            self.allowances.charge(key, work - FREE_WORK);
+        }
+        outcome
     }
 
     fn load(
@@ -224,7 +281,7 @@ impl<'a> Intake<'a> {
             accepted: Vec::new(),
             clock: None,
         };
-        match evaluator.screen(stored, edition) {
+        match self.screen(evaluator, stored, edition) {
             None => window.push(copy()),
             Some(Outcome::Skipped) => self.exclude(stored.offset, held_as),
             Some(outcome) => self.screened.invalid.push((copy(), outcome)),
