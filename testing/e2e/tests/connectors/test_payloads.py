@@ -398,6 +398,24 @@ def test_certificates_are_the_latest_births_and_cannot_be_forged(rig):
         rig.subscriber(f"{prefix}#")
 
 
+def test_flood_of_births_leaves_room_for_the_certificates_of_other_clients(rig):
+    rig = Rig(rig.other_node(overrides=["quotas.max_retained_bytes=400KB"]), rig.cleanup)
+    sink = Connector(rig.node, "sink", "certificates")
+    sink.run("create", sparkplug_certificates=True)
+    birth = bytes(20_000)
+    for number in range(10):
+        rig.publisher.publish(f"spBv1.0/plant/NBIRTH/flood{number}", birth)
+    sink.wait_drained()
+    refused = sink.run("dead-letters")["messages"]
+    assert refused
+
+    rig.client().publish("spBv1.0/plant/NBIRTH/press", birth)
+    sink.wait_drained()
+    assert len(sink.run("dead-letters")["messages"]) == len(refused)
+    subscriber = rig.subscriber("$sparkplug/certificates/spBv1.0/plant/NBIRTH/press")
+    assert payloads(subscriber.receive(1)) == [birth]
+
+
 def test_influxdb_keeps_each_point_of_a_burst_once(rig):
     with InfluxDb() as influx:
         rule = (
