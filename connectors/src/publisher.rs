@@ -1,5 +1,6 @@
 //! Publishes a connector's messages into this cluster in order, and finds those that Quorate rejects.
 
+use quorate_model::retained::RetainedOwner;
 use quorate_model::tenant::{TenantId, is_qualified, plain};
 use quorate_mqtt::codec::parse_properties;
 use quorate_mqtt::packet::Publication;
@@ -41,6 +42,15 @@ impl<'a> Publisher<'a> {
     }
 
     pub(crate) async fn step(&mut self, batch: &[&Incoming]) -> Result<Step, Unavailable> {
+        self.step_for(batch, &[]).await
+    }
+
+    /// `owners` is as in [`LocalBroker::publish`].
+    pub(crate) async fn step_for(
+        &mut self,
+        batch: &[&Incoming],
+        owners: &[RetainedOwner],
+    ) -> Result<Step, Unavailable> {
         assert!(!batch.is_empty(), "there is nothing to publish");
         let mut messages = Vec::new();
         for incoming in batch.iter().take(self.window) {
@@ -64,7 +74,12 @@ impl<'a> Publisher<'a> {
         for ((message, topic), buffer) in messages.iter().zip(&topics).zip(&mut buffers) {
             publications.push(publication(message, topic, buffer));
         }
-        match self.broker.publish(&self.principal, &publications).await {
+        let owners = &owners[..owners.len().min(publications.len())];
+        match self
+            .broker
+            .publish(&self.principal, &publications, owners)
+            .await
+        {
             Ok(()) => {
                 self.window = self.window.saturating_mul(4);
                 Ok(Step::Published(messages.len()))

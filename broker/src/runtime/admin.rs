@@ -13,7 +13,7 @@ use quorate_conf::ListenerId;
 use quorate_listener::{Expiry, ReloadableTls};
 use quorate_model::access::{Coverage, UserName, WillAuthor};
 use quorate_model::ids::{Epoch, NodeId, ObjectId, TenantId, Timestamp};
-use quorate_model::retained::QoS;
+use quorate_model::retained::{QoS, RetainedOwner};
 use quorate_model::session::Subscription;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::event::DisconnectCause;
@@ -460,17 +460,19 @@ impl BrokerAdmin {
         properties: &PublishProperties<'_>,
         payload: &[u8],
     ) -> Result<bool, ReasonCode> {
-        let result = self.submit(topic, (qos, retain), properties, payload, None)?;
+        let result = self.submit(topic, (qos, retain), properties, payload, None, None)?;
         result.await.unwrap_or(Err(ReasonCode::ServerUnavailable))
     }
 
     /// Publishes the messages in order, as a client whose ID and user name are `principal`. Completes
     /// when their PUBACKs would be sent, or fails with the index of the first that is refused.
-    /// The principal and the topics are stored names of one tenant.
+    /// The principal and the topics are stored names of one tenant. A message that has an entry
+    /// in `owners` counts against the retained quotas of that client instead.
     pub async fn publish_as(
         &self,
         principal: &str,
         messages: &[Publication<'_>],
+        owners: &[RetainedOwner],
     ) -> Result<(), (usize, ReasonCode)> {
         let invalid_principal = (0, ReasonCode::NotAuthorized);
         let client = ClientId::stored(principal).map_err(|_| invalid_principal)?;
@@ -488,7 +490,7 @@ impl BrokerAdmin {
         let mut results = Vec::with_capacity(messages.len());
         let mut outcome = Ok(());
         for (index, message) in messages.iter().enumerate() {
-            match self.submit_for_source(message, &source) {
+            match self.submit_for_source(message, &source, owners.get(index)) {
                 Ok(result) => results.push(result),
                 Err(reason) => {
                     outcome = Err((index, reason));
@@ -507,6 +509,7 @@ impl BrokerAdmin {
         &self,
         message: &Publication<'_>,
         source: &Arc<SourceBatch>,
+        retained_owner: Option<&RetainedOwner>,
     ) -> Result<PublishResult, ReasonCode> {
         // The topic may derive from a payload, so its prefix is not trusted.
         let topic = TopicName::in_tenant(source.client.tenant(), tenant::plain(message.topic));
@@ -521,6 +524,7 @@ impl BrokerAdmin {
             &message.properties,
             message.payload,
             Some(Arc::clone(source)),
+            retained_owner.cloned(),
         )
     }
 
@@ -532,6 +536,7 @@ impl BrokerAdmin {
         properties: &PublishProperties<'_>,
         payload: &[u8],
         source: Option<Arc<SourceBatch>>,
+        retained_owner: Option<RetainedOwner>,
     ) -> Result<PublishResult, ReasonCode> {
         let shared = &self.0;
         let plain = topic.plain();
@@ -576,6 +581,7 @@ impl BrokerAdmin {
             message,
             reply,
             source,
+            retained_owner: retained_owner.map(Box::new),
         });
         shared.mailboxes[reactor].push_with_size(event, size);
         Ok(result)

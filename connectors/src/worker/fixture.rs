@@ -13,7 +13,7 @@ use quorate_model::message_log::{
     Addressees, Author, FetchedMessage, LoggedFor, MessageBatchWriter, Record,
 };
 use quorate_model::object::ConnectorState;
-use quorate_model::retained::QoS;
+use quorate_model::retained::{QoS, RetainedOwner};
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::view::ClusterView;
 use quorate_mqtt::packet::Publication;
@@ -202,6 +202,7 @@ impl LocalBroker for MemoryHost {
         &'a self,
         _: &'a str,
         _: &'a [Publication<'a>],
+        _: &'a [RetainedOwner],
     ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>> {
         unreachable!("these tests have no source")
     }

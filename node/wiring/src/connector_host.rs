@@ -7,6 +7,7 @@ use quorate_connectors::{BirthStore, ClientDirectory, Host, LocalBroker, Unavail
 use quorate_model::ids::{ObjectId, TenantId, Timestamp};
 use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::object::ConnectorState;
+use quorate_model::retained::RetainedOwner;
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
@@ -46,6 +47,7 @@ pub trait NodeServices: Send + Sync + 'static {
         &'a self,
         principal: &'a str,
         messages: &'a [Publication<'a>],
+        owners: &'a [RetainedOwner],
     ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>>;
 }
 
@@ -131,9 +133,10 @@ impl LocalBroker for ConnectorHost {
         &'a self,
         principal: &'a str,
         messages: &'a [Publication<'a>],
+        owners: &'a [RetainedOwner],
     ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>> {
         Box::pin(async move {
-            let result = self.services.publish(principal, messages).await;
+            let result = self.services.publish(principal, messages, owners).await;
             result.map_err(|(index, reason)| {
                 let tenant = TenantId::of(principal);
                 let mut is_active = tenant.is_default();

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_model::ids::{NodeId, Offset};
+use quorate_model::retained::RetainedOwner;
 use quorate_model::session::will::WillKind;
 use quorate_model::state::reply::{Rejection, Reply};
 use quorate_model::tenant::{self, TenantId};
@@ -271,6 +272,7 @@ impl PublishHandler<'_> {
             message,
             reply,
             source,
+            retained_owner,
         } = request;
         let waiter = Waiter::Request {
             reply,
@@ -278,7 +280,8 @@ impl PublishHandler<'_> {
             is_from_source: source.is_some(),
         };
         let ack_id = self.publishes.pending_acks.add(waiter, 0);
-        if let Err(reason) = self.start_request(&message, source.as_deref(), ack_id) {
+        if let Err(reason) = self.start_request(&message, source.as_deref(), retained_owner, ack_id)
+        {
             self.fail_with(ack_id, reason);
         }
         let is_refused = self.publishes.pending_acks.get_mut(ack_id).is_none();
@@ -292,6 +295,7 @@ impl PublishHandler<'_> {
         &mut self,
         message: &Arc<Message>,
         source: Option<&SourceBatch>,
+        retained_owner: Option<Box<RetainedOwner>>,
         ack_id: PendingAckId,
     ) -> Result<(), ReasonCode> {
         let follows_refusal =
@@ -333,6 +337,7 @@ impl PublishHandler<'_> {
             detached_ack: Some(ack_id),
             is_request: true,
             due,
+            retained_owner,
             ..PublishOrigin::default()
         };
         self.publish(&message, &origin, authored.as_ref());

@@ -31,7 +31,7 @@ use quorate_conf::DenyAction;
 use quorate_model::access::UserName;
 use quorate_model::ids::{TenantId, Timestamp};
 use quorate_model::message_log::{Author, Record};
-use quorate_model::retained::QoS;
+use quorate_model::retained::{QoS, RetainedOwner};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::WillId;
 use quorate_model::stable_hash::{AddressHash, ClientHash};
@@ -129,7 +129,7 @@ pub(crate) fn admit(
 }
 
 /// Where a message comes from.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct PublishOrigin {
     session: Option<SessionKey>,
     /// `None` if no ack is expected.
@@ -145,6 +145,8 @@ struct PublishOrigin {
     is_request: bool,
     /// The message is only stored, and published at this cluster time.
     due: Option<Timestamp>,
+    /// See `PublishRequest::retained_owner`.
+    retained_owner: Option<Box<RetainedOwner>>,
 }
 
 impl PublishOrigin {
@@ -279,6 +281,7 @@ impl PublishHandler<'_> {
             detached_ack: None,
             is_request: false,
             due,
+            retained_owner: None,
         };
         self.publish(&message, &origin, None);
         self.publishes.properties = properties;
@@ -366,10 +369,11 @@ impl PublishHandler<'_> {
             let publisher = entry.map(|entry| entry.session.client_id());
             // The author of a delayed message may be connected to any node by now.
             let publisher = publisher.or(will_publisher).filter(|_| !origin.is_request);
+            let owner = origin.retained_owner.as_deref().cloned();
             retained::retain_command(
                 shared,
                 message,
-                retained::owner(entry, will, message.topic),
+                owner.unwrap_or_else(|| retained::owner(entry, will, message.topic)),
                 publisher.cloned(),
                 now,
             )

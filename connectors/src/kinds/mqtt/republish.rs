@@ -2,7 +2,9 @@
 //! and publishes like a source.
 
 use parking_lot::Mutex;
-use quorate_model::retained::QoS;
+use quorate_model::ids::TenantId;
+use quorate_model::message_log::Author;
+use quorate_model::retained::{QoS, RetainedOwner};
 use quorate_model::topic::name::TopicName;
 use quorate_model::topic::reserved::{CERTIFICATES_PREFIX, reserved_prefix};
 use quorate_rules::sparkplug::Topic;
@@ -17,6 +19,7 @@ use crate::contract::{
     Order, Outcome, Sending, Sink, Unavailable, encode_all,
 };
 use crate::loop_guard::LoopGuard;
+use crate::message::Message;
 use crate::publisher::{Publisher, Step};
 use crate::settings::{InvalidSetting, OptionSpec, PerEdition, Settings};
 
@@ -118,6 +121,20 @@ pub(crate) fn passes_clears(edition: &Settings) -> bool {
     !topic.uses("payload") && !columns.any(|column| topic.uses(column))
 }
 
+/// A certificate counts against the retained quotas of its birth's publisher. The hash is not that
+/// of the client's own retained messages, because No Local must not withhold a certificate.
+fn certificate_owner(birth: &Message<'_>) -> RetainedOwner {
+    let tenant = TenantId::of(birth.stored_topic);
+    let plain = birth.record.author;
+    let client_id = tenant.qualify(plain.client_id.unwrap_or_default());
+    let principal = plain.principal.map(|name| tenant.qualify(name));
+    let stored = Author {
+        client_id: Some(&*client_id),
+        principal: principal.as_deref(),
+    };
+    RetainedOwner::new(stored.principal, stored.client_key())
+}
+
 fn open(settings: &Settings) -> OpenedSink<'_> {
     if settings.url.to_string() != REPUBLISH_URL {
         return Err(InvalidSetting::new(format!(
@@ -178,7 +195,13 @@ impl RepublishSink<'_> {
             }
         }
         let messages: Vec<&Incoming> = batch.iter().map(|(_, message)| message).collect();
-        let step = publisher.step(&messages).await;
+        let mut owners = Vec::new();
+        if matches!(self.mode, Mode::Certificates) {
+            for (delivery, _) in batch.iter() {
+                owners.push(certificate_owner(delivery.message));
+            }
+        }
+        let step = publisher.step_for(&messages, &owners).await;
         let mut published = 0;
         if let Ok(Step::Published(count)) = &step {
             published = *count;

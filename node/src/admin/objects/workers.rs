@@ -12,6 +12,7 @@ use quorate_connectors::{
 };
 use quorate_model::ids::{NodeId, ObjectId, TenantId};
 use quorate_model::object::{ConnectorState, Object, Options};
+use quorate_model::retained::RetainedOwner;
 use quorate_model::state::view::ClusterView;
 use quorate_model::tenant;
 use quorate_mqtt::packet::Publication;
@@ -87,6 +88,7 @@ impl NodeServices for Services {
         &'a self,
         principal: &'a str,
         messages: &'a [Publication<'a>],
+        owners: &'a [RetainedOwner],
     ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>> {
         Box::pin(async move {
             let broker = self
@@ -94,7 +96,7 @@ impl NodeServices for Services {
                 .broker
                 .admin()
                 .ok_or((0, ReasonCode::ServerUnavailable))?;
-            broker.publish_as(principal, messages).await
+            broker.publish_as(principal, messages, owners).await
         })
     }
 }

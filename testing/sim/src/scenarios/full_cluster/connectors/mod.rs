@@ -18,6 +18,7 @@ use quorate_connectors::{Attempt, Unavailable, Workers};
 use quorate_core::CoreNode;
 use quorate_model::ids::{NodeId, ObjectId};
 use quorate_model::object::{ConnectorState, ObjectKind, ObjectSpec, Overflow};
+use quorate_model::retained::RetainedOwner;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
@@ -139,9 +140,10 @@ impl NodeServices for Services {
         &'a self,
         principal: &'a str,
         messages: &'a [Publication<'a>],
+        owners: &'a [RetainedOwner],
     ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>> {
         Box::pin(async move {
-            let result = self.broker.publish_as(principal, messages).await;
+            let result = self.broker.publish_as(principal, messages, owners).await;
             let count = match result {
                 Ok(()) => messages.len(),
                 Err((first_refused, _)) => first_refused,
