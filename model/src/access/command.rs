@@ -46,6 +46,12 @@ pub enum AccessCommand {
     AbortImport {
         id: ImportId,
     },
+    /// Like `CommitImport`, if all edits are in one tenant. [`Self::commit_import`] chooses between
+    /// the two.
+    CommitImportIn {
+        id: ImportId,
+        tenant: TenantId,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -134,6 +140,8 @@ pub enum AccessChange {
     ImportSet(Import),
     ImportCommitted,
     ImportAborted,
+    /// Like `ImportCommitted`, for an import that concerns only this tenant's clients.
+    ImportCommittedIn(TenantId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -238,11 +246,30 @@ pub enum AccessRejection {
 }
 
 impl AccessCommand {
+    /// Unless `tenant` is the default one, the import must have edited no other.
+    pub fn commit_import(id: ImportId, tenant: TenantId) -> Self {
+        if tenant.is_default() {
+            Self::CommitImport { id }
+        } else {
+            Self::CommitImportIn { id, tenant }
+        }
+    }
+
+    pub(crate) fn required_version(&self) -> Option<u16> {
+        if matches!(self, Self::CommitImportIn { .. }) {
+            return Some(4);
+        }
+        self.edits().iter().filter_map(Edit::required_version).max()
+    }
+
     pub fn edits(&self) -> &[Edit] {
         match self {
             Self::Edit(edit) => std::slice::from_ref(edit),
             Self::Stage { edits, .. } => edits,
-            Self::BeginImport { .. } | Self::CommitImport { .. } | Self::AbortImport { .. } => &[],
+            Self::BeginImport { .. }
+            | Self::CommitImport { .. }
+            | Self::AbortImport { .. }
+            | Self::CommitImportIn { .. } => &[],
         }
     }
 }

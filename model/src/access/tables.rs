@@ -40,7 +40,7 @@ impl AccessTables {
             (AccessChange::ImportSet(import), draft) => {
                 *draft = Some((import, self.policy.clone()));
             }
-            (AccessChange::ImportCommitted, draft) => {
+            (AccessChange::ImportCommitted | AccessChange::ImportCommittedIn(_), draft) => {
                 if let Some((_, draft)) = draft.take() {
                     self.policy = draft;
                 }

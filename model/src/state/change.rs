@@ -141,6 +141,7 @@ impl Change {
                 AccessChange::Live(PolicyChange::TenantSet(_) | PolicyChange::TenantRemoved(_))
                 | AccessChange::ImportCommitted => Some(TenantId::DEFAULT),
                 AccessChange::Live(change) => Some(change.tenant()),
+                AccessChange::ImportCommittedIn(tenant) => Some(*tenant),
                 _ => None,
             },
             Self::BanSet { subject, .. } => Some(subject.tenant()),

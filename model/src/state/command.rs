@@ -8,7 +8,7 @@ use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::UserName;
-use crate::access::command::{AccessCommand, Edit};
+use crate::access::command::AccessCommand;
 use crate::admin::{AdminCommand, AuditRecord};
 use crate::cluster::ClusterName;
 use crate::cluster::alarm::LogAlarm;
@@ -473,11 +473,7 @@ impl Command {
     /// decode the entry. `None` if every supported version has the command.
     pub fn required_version(&self) -> Option<u16> {
         match self {
-            Self::Access(command) => command
-                .edits()
-                .iter()
-                .filter_map(Edit::required_version)
-                .max(),
+            Self::Access(command) => command.required_version(),
             Self::Admin(command) => command.required_version(),
             Self::Catalog(command) if !command.is_v3() => Some(4),
             Self::CommitCursorsWithHolds { .. }

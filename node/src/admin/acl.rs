@@ -359,7 +359,9 @@ async fn import_rules(
     .await?;
     let format = options.format.as_str();
     let target = format!("{format} rules: {imported}, removed: {removed}");
-    let revision = draft.commit(edits, &caller, "acl.import", target).await?;
+    let revision = draft
+        .commit(edits, tenant, &caller, "acl.import", target)
+        .await?;
     Ok(Json(RulesImported {
         imported,
         removed,

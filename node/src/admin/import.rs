@@ -154,10 +154,12 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Stages `edits`, and commits them with one audit entry.
+    /// Stages `edits`, and commits them with one audit entry. Unless `tenant` is the default one,
+    /// all of them must be in it, because only its sessions are reviewed.
     pub(super) async fn commit(
         mut self,
         edits: Vec<Edit>,
+        tenant: TenantId,
         caller: &Caller,
         action: &'static str,
         target: String,
@@ -167,7 +169,7 @@ impl<'a> Draft<'a> {
             problem.error.insert_str(0, "nothing was imported: ");
             problem
         })?;
-        let command = Command::Access(Box::new(AccessCommand::CommitImport { id: self.id }));
+        let command = Command::Access(Box::new(AccessCommand::commit_import(self.id, tenant)));
         let (revision, _) = self.node.commit(caller, action, target, command).await?;
         self.is_committed = true;
         Ok(revision)
@@ -300,7 +302,13 @@ pub(crate) async fn apply_access_file(
     }
     edits.push(Edit::SetFileDigest(digest));
     draft
-        .commit(edits, &caller, "access-file.apply", target)
+        .commit(
+            edits,
+            TenantId::DEFAULT,
+            &caller,
+            "access-file.apply",
+            target,
+        )
         .await?;
     let after = current_policy(node).await?;
     for group in blocking(move || Ok(opened_groups(&before, &after))).await? {

@@ -294,7 +294,9 @@ async fn import_users(
     let before = policy.clone();
     let (edits, replaced) = blocking(move || Ok(edits_to_add(tenant, users, &policy))).await?;
     let target = format!("{} users: {imported}", format.as_str());
-    let revision = draft.commit(edits, &caller, "user.import", target).await?;
+    let revision = draft
+        .commit(edits, tenant, &caller, "user.import", target)
+        .await?;
     Ok(Json(UsersImported {
         imported,
         replaced,

@@ -62,13 +62,9 @@ pub(super) fn execute(
             stage(tx, *id, edits).inspect_err(|_| emit(tx, AccessChange::ImportAborted))?;
             keep_alive(tx, *id, source);
         }
-        AccessCommand::CommitImport { id } => {
-            draft(tx, *id)?;
-            if records_revocations(tx) {
-                let dated = PolicyChange::RevocationsDated(tx.revision);
-                emit(tx, AccessChange::Staged(dated));
-            }
-            emit(tx, AccessChange::ImportCommitted);
+        AccessCommand::CommitImport { id } => commit(tx, *id, AccessChange::ImportCommitted)?,
+        AccessCommand::CommitImportIn { id, tenant } => {
+            commit(tx, *id, AccessChange::ImportCommittedIn(*tenant))?;
         }
         AccessCommand::AbortImport { id } => {
             draft(tx, *id)?;
@@ -129,6 +125,20 @@ fn stage(tx: &mut Transaction<'_>, id: ImportId, edits: &[Edit]) -> Result<(), A
         }
         emit(tx, AccessChange::Staged(change));
     }
+    Ok(())
+}
+
+fn commit(
+    tx: &mut Transaction<'_>,
+    id: ImportId,
+    committed: AccessChange,
+) -> Result<(), AccessRejection> {
+    draft(tx, id)?;
+    if records_revocations(tx) {
+        let dated = PolicyChange::RevocationsDated(tx.revision);
+        emit(tx, AccessChange::Staged(dated));
+    }
+    emit(tx, committed);
     Ok(())
 }
 

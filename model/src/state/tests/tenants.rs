@@ -168,6 +168,25 @@ fn no_login_can_name_two_users() {
 }
 
 #[test]
+fn import_of_a_tenant_starts_a_sweep_of_only_its_sessions() {
+    let mut cluster = cluster_at(4);
+    let acme = cluster.create_tenant("acme");
+    for tenant in [acme, TenantId::DEFAULT] {
+        let id = ImportId::new(1);
+        let source = ManagedBy::Api;
+        cluster.accepts(access(AccessCommand::BeginImport { id, source }));
+        let edits = vec![add_user(tenant, "alice")];
+        cluster.accepts(access(AccessCommand::Stage { id, edits }));
+        let commit = access(AccessCommand::commit_import(id, tenant));
+        let changes = cluster.effects(1, commit).changes;
+        let swept = changes.iter().filter_map(Change::access_tenant);
+        assert_eq!(Vec::from_iter(swept), [tenant]);
+        let policy = cluster.state.view().policy();
+        assert!(policy.settings_of(tenant).has_had_users);
+    }
+}
+
+#[test]
 fn users_and_rules_close_only_their_tenant_and_an_import_keeps_later_changes() {
     let mut cluster = cluster_at(4);
     let acme = cluster.create_tenant("acme");
