@@ -9,8 +9,8 @@ pub trait LocalBroker: Send + Sync {
     /// Completes when Quorate has acknowledged the messages, or fails with the index of the first that
     /// it has not. `principal` and the topics are stored names of one tenant.
     ///
-    /// `owners` is empty, or has for each message the client whose retained quota it counts against,
-    /// instead of that of `principal`.
+    /// `owners` is empty, or has for each message the client whose retained quota it counts
+    /// against, instead of that of `principal`.
     fn publish<'a>(
         &'a self,
         principal: &'a str,

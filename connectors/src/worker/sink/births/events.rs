@@ -33,7 +33,7 @@ pub(super) struct NodeEvents<'a> {
     latest: HashMap<String, (usize, Start)>,
     /// The topics of the births in `events`.
     born: HashSet<String>,
-    /// The nodes whose chain has been ended for lack of allowance, and that have had no birth since.
+    /// The nodes whose chain has been ended for lack of allowance, without a birth since.
     muted: HashSet<String>,
     bytes: usize,
 }
