@@ -20,7 +20,7 @@ use quorate_raft_store::types::{Entry, EntryPayload};
 use quorate_raft_store::{MemoryEngine, Payload, StoreHealth};
 use quorate_transport::{Link, LinkError};
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{PeerNetwork, PeerNetworkFactory};
 use crate::raft::check_quorum::QuorumGate;
@@ -122,6 +122,52 @@ async fn reordered_appends_are_not_reported_as_conflicts() {
     let network = peer_network(Arc::new(ReorderingLink::default())).await;
     let results: Vec<_> = network.pipeline(appends).collect().await;
     let expected: Vec<_> = (1..=6).map(|index| Ok(Ok(Some(log_id(index))))).collect();
+    assert_eq!(results, expected);
+}
+
+/// Carries one request after the other, at 100 KB/s.
+struct NarrowLink {
+    free_at: Mutex<Instant>,
+}
+
+impl Link for NarrowLink {
+    fn call(
+        &self,
+        to: NodeId,
+        request: Bytes,
+        limit: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
+        let mut free_at = self.free_at.lock();
+        let transfer = Duration::from_micros(10 * request.len() as u64);
+        *free_at = Instant::now().max(*free_at) + transfer;
+        let arrival = timeout(limit, sleep_until(*free_at));
+        let timeout_ms = limit.as_millis() as u64;
+        let response = arrival.map(move |arrival| match arrival {
+            Ok(()) => Ok(PeerResponse::Appended.encode()),
+            Err(_) => Err(LinkError::Timeout { to, timeout_ms }),
+        });
+        response.boxed()
+    }
+}
+
+/// Each retry would queue behind the attempts that have timed out, and time out too.
+#[tokio::test(start_paused = true)]
+async fn follower_catches_up_over_a_narrow_link() {
+    let log_id = |index| LogId::new_term_index(1, index);
+    let appends = stream::iter(1..=8).map(move |index| AppendEntriesRequest {
+        vote: Vote::new_committed(1, LEADER.get()),
+        prev_log_id: Some(log_id(index - 1)),
+        entries: vec![Entry {
+            log_id: log_id(index),
+            payload: EntryPayload::Normal(Payload::new(vec![0; 20_000])),
+        }],
+        leader_commit: None,
+    });
+    let free_at = Mutex::new(Instant::now());
+    let mut network = peer_network(Arc::new(NarrowLink { free_at })).await;
+    network.heartbeat_interval = Duration::from_millis(100);
+    let results: Vec<_> = network.pipeline(appends).collect().await;
+    let expected: Vec<_> = (1..=8).map(|index| Ok(Ok(Some(log_id(index))))).collect();
     assert_eq!(results, expected);
 }
 

@@ -752,6 +752,7 @@ fn unexpected_response() -> LogError {
 mod tests {
     use quorate_model::ids::{Offset, Revision, Timestamp};
     use quorate_model::message_log::MessageBatch;
+    use quorate_model::protocol::feed::FeedRefusal;
 
     use super::*;
 
@@ -827,6 +828,87 @@ mod tests {
                 Ok((reply, pushed))
             })
         }
+    }
+
+    /// Core 1 has failed. Core 2 takes its place at `serves_from`.
+    struct Succession {
+        serves_from: Instant,
+        /// Otherwise it is no replica before then.
+        refuses_first: bool,
+    }
+
+    impl LogCores for Succession {
+        fn replicas(&self, _: u8) -> Vec<NodeId> {
+            let has_successor = self.refuses_first || Instant::now() >= self.serves_from;
+            let last = if has_successor { 2 } else { 1 };
+            (1..=last).map(NodeId::new).collect()
+        }
+
+        fn is_in_own_zone(&self, _: NodeId) -> bool {
+            false
+        }
+
+        fn local_node(&self) -> Option<NodeId> {
+            None
+        }
+
+        fn call<'a>(
+            &'a self,
+            to: NodeId,
+            _: &'a LogRequest,
+            timeout: Duration,
+        ) -> BoxFuture<'a, Result<LogReply, LogError>> {
+            Box::pin(async move {
+                if to == NodeId::new(1) {
+                    tokio::time::sleep(timeout).await;
+                    return Err(LogError::unavailable("timed out"));
+                }
+                let response = if Instant::now() >= self.serves_from {
+                    LogResponse::Objects(ObjectResponse::Stats(Vec::new()))
+                } else {
+                    LogResponse::Refused(FeedRefusal::unavailable("no leader"))
+                };
+                let leader = None;
+                Ok(LogReply { leader, response })
+            })
+        }
+
+        fn subscribe<'a>(
+            &'a self,
+            _: NodeId,
+            _: &'a LogRequest,
+            _: Duration,
+        ) -> BoxFuture<'a, Result<(LogReply, PushedReplies), LogError>> {
+            unreachable!("this test makes only calls")
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_does_not_wait_for_a_failed_core_once_another_can_serve() {
+        for refuses_first in [false, true] {
+            let serves_from = Instant::now() + READ_TIMEOUT / 2;
+            let cores = Succession {
+                serves_from,
+                refuses_first,
+            };
+            let client = ShardClient::default();
+            let request = ObjectRequest::Stats(Vec::new());
+            client.request_objects(&cores, 0, request).await.unwrap();
+            assert!(serves_from.elapsed() <= 2 * RECENT_READ_HEDGE);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_fails_if_no_core_can_serve() {
+        let started = Instant::now();
+        let cores = Succession {
+            serves_from: started + 10 * READ_TIMEOUT,
+            refuses_first: true,
+        };
+        let client = ShardClient::default();
+        let request = ObjectRequest::Stats(Vec::new());
+        assert!(client.request_objects(&cores, 0, request).await.is_err());
+        assert_eq!(started.elapsed(), READ_TIMEOUT);
     }
 
     /// Reads four times and returns the cores that were called.
