@@ -42,7 +42,7 @@ type CurrentRole = dyn Fn() -> Option<Arc<dyn LogRole>> + Send + Sync;
 
 /// A cloneable handle to the message log, which stays valid when its node rejoins the cluster.
 ///
-/// Only writes are retried. Other requests try each replica at most once.
+/// Only writes are retried. Other requests fail once no replica has served them in time.
 #[derive(Clone)]
 pub struct MessageLog {
     current_role: Arc<CurrentRole>,

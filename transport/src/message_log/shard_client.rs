@@ -600,7 +600,7 @@ impl ShardClient {
         Ok(served.reply.response)
     }
 
-    /// Tries each replica at most once, or only the first if `hedge` is `None`.
+    /// Tries the replicas in turn, or only the first if `hedge` is `None`.
     async fn try_replicas<T: Send, F: Future<Output = Result<(LogReply, T), LogError>> + Send>(
         &self,
         cores: &dyn LogCores,
@@ -613,6 +613,9 @@ impl ShardClient {
     }
 
     /// Starts with `preferred`, unless that core is suspected.
+    ///
+    /// A failed core holds a request until its timeout. Meanwhile the others can elect a leader, or
+    /// the view can name new replicas, so they are asked again while a first attempt is pending.
     async fn try_from<T: Send, F: Future<Output = Result<(LogReply, T), LogError>> + Send>(
         &self,
         preferred: Option<NodeId>,
@@ -623,12 +626,15 @@ impl ShardClient {
     ) -> Result<Served<T>, LogError> {
         let shard = request.shard();
         let hedge = hedge.map(|hedge| self.timing.with_latency(hedge));
-        let mut replicas = cores.replicas(shard);
-        self.routes
-            .lock()
-            .rank(shard, &mut replicas, preferred, Instant::now());
-        replicas.truncate(if hedge.is_some() { usize::MAX } else { 1 });
-        let mut untried = replicas.into_iter();
+        let ranked_replicas = || {
+            let mut replicas = cores.replicas(shard);
+            let mut routes = self.routes.lock();
+            routes.rank(shard, &mut replicas, preferred, Instant::now());
+            replicas
+        };
+        let mut in_first_attempt = ranked_replicas();
+        in_first_attempt.truncate(if hedge.is_some() { usize::MAX } else { 1 });
+        let mut untried = in_first_attempt.clone().into_iter();
         let mut awaited = Vec::new();
         let mut attempts = FutureSet::default();
         let mut refusal = None;
@@ -637,11 +643,19 @@ impl ShardClient {
                 awaited.push(core);
                 attempts.push(attempt(core).map(move |result| (core, result)));
             }
-            let finished = match hedge.filter(|_| untried.len() > 0) {
+            let may_hedge = untried.len() > 0 || !in_first_attempt.is_empty();
+            let finished = match hedge.filter(|_| may_hedge) {
                 Some(delay) => tokio::time::timeout(delay, attempts.next()).await,
                 None => Ok(attempts.next().await),
             };
-            let Ok(finished) = finished else { continue };
+            let Ok(finished) = finished else {
+                if untried.len() == 0 {
+                    let mut idle = ranked_replicas();
+                    idle.retain(|core| !awaited.contains(core));
+                    untried = idle.into_iter();
+                }
+                continue;
+            };
             let Some((core, result)) = finished else {
                 let no_replica = || LogError::unavailable("no core stores the shard yet");
                 return Err(refusal.unwrap_or_else(no_replica));
@@ -682,6 +696,7 @@ impl ShardClient {
                 }
             }
             awaited.retain(|other| *other != core);
+            in_first_attempt.retain(|other| *other != core);
         }
     }
 }
