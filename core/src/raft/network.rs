@@ -37,9 +37,10 @@ const PIPELINE_DEPTH: usize = 4;
 /// Bytes in flight to one peer. A larger append is sent alone, so that appends do not compete for a
 /// slow link and all time out.
 const PIPELINE_BYTES: u32 = 256 * 1024;
-/// An append above this size gets `LARGE_APPEND_TIMEOUT`. Heartbeats are sent separately meanwhile.
-const LARGE_APPEND_BYTES: usize = 64 * 1024;
-const LARGE_APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// An append's timeout grows with the bytes in flight, by `MAX_TRANSFER_TIME` at this many.
+/// Heartbeats are sent separately meanwhile.
+const LARGE_TRANSFER_BYTES: u32 = 64 * 1024;
+const MAX_TRANSFER_TIME: Duration = Duration::from_secs(5);
 
 pub(crate) struct PeerNetworkFactory {
     pub(crate) link: Arc<dyn Link>,
@@ -114,11 +115,7 @@ impl PeerNetwork {
     async fn append(&self, append: &EncodedAppend) -> CallResult<AppendResult<TypeConfig>> {
         let admitted = self.quorum_gate.admit(&self.peer).await;
         admitted.map_err(|lost| Unreachable::new(&lost))?;
-        let timeout = if append.request.len() > LARGE_APPEND_BYTES {
-            LARGE_APPEND_TIMEOUT
-        } else {
-            self.heartbeat_interval * 3
-        };
+        let timeout = self.append_timeout(append);
         let request = append.request.clone();
         // Read before sending: a later acknowledgement would not contradict a conflict.
         let acknowledged = self
@@ -145,6 +142,15 @@ impl PeerNetwork {
             }
             _ => Err(self.peer.unexpected_response().into()),
         }
+    }
+
+    /// An append that times out still occupies the link. If a slow link were enough to cause that,
+    /// each retry would wait behind the earlier attempts, and the follower would never catch up.
+    fn append_timeout(&self, append: &EncodedAppend) -> Duration {
+        let in_flight = PIPELINE_BYTES as usize - self.window.available_permits();
+        let bytes = in_flight.max(append.request.len());
+        let bytes = bytes.min(LARGE_TRANSFER_BYTES as usize) as u32;
+        self.heartbeat_interval * 3 + MAX_TRANSFER_TIME * bytes / LARGE_TRANSFER_BYTES
     }
 
     /// Sends appends without waiting for earlier responses, and yields the responses in order.
