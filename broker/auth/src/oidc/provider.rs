@@ -7,6 +7,7 @@ use form_urlencoded::{Serializer, byte_serialize};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, Response, StatusCode};
 use quorate_conf::{ClientAuth, OidcConfig, Secret, resolve_secret};
+use quorate_model::ids::Timestamp;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
