@@ -14,7 +14,7 @@ use quorate_model::message_log::{
 };
 use quorate_model::object::ConnectorState;
 use quorate_model::retained::{QoS, RetainedOwner};
-use quorate_model::stable_hash::ClientHash;
+use quorate_model::stable_hash::{AddressHash, ClientHash};
 use quorate_model::state::view::ClusterView;
 use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
@@ -33,6 +33,8 @@ const BATCH_BYTES: usize = 1 << 20;
 pub(super) struct Shard {
     /// The publishers and payloads after the cursor.
     pub(super) held: BTreeMap<Offset, (u64, &'static str)>,
+    /// By publisher. All others share one address.
+    pub(super) addresses: BTreeMap<u64, AddressHash>,
     pub(super) dead_letters: BTreeSet<Offset>,
     /// What checkpoints have passed, other than dead letters.
     pub(super) acked: BTreeMap<Offset, (u64, &'static str)>,
@@ -94,7 +96,7 @@ impl Shard {
                 topic: "t",
                 filters: LoggedFor::default(),
                 addressees: Addressees::default(),
-                body: &record.to_bytes(),
+                body: &record.to_bytes_with(self.addresses.get(publisher).copied()),
             });
             next = offset.next();
             bytes += payload.len();

@@ -10,7 +10,7 @@ use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::cluster::{Cluster, ClusterName};
 use quorate_model::ids::{ClusterId, ObjectId, Offset, TenantId, Timestamp};
 use quorate_model::object::{ConnectorSpec, Object, ObjectKind, ObjectName, ObjectSpec, Options};
-use quorate_model::stable_hash::stable_hash;
+use quorate_model::stable_hash::{AddressHash, stable_hash};
 use quorate_model::state::change::Change;
 use quorate_model::state::view::ClusterView;
 use quorate_rules::Value;
@@ -310,6 +310,15 @@ impl Rig {
         }
     }
 
+    /// Publishes a good message from an address that no other publisher has.
+    fn publish_remotely(&self, publisher: u32) -> Offset {
+        let mut shard = self.shard();
+        shard
+            .addresses
+            .insert(publisher.into(), AddressHash(1 + publisher));
+        shard.append(publisher.into(), GOOD)
+    }
+
     fn has_accepted(&self, offset: Offset) -> bool {
         self.target.lock().accepted.contains_key(&offset)
     }
@@ -577,6 +586,68 @@ async fn window_full_of_bad_messages_is_read_past() {
         .await;
         assert_eq!(rig.totals().1, messages as usize);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn bystanders_overtake_more_bad_client_ids_than_the_window_holds() {
+    let rig = Rig::new(SINGLE);
+    rig.publish(30_000, 30_000, FAILING);
+    let newest = rig.shard().append(u64::MAX, GOOD);
+    rig.run(async {
+        wait(5).await;
+        assert!(rig.has_accepted(newest));
+        for round in 1..=2 {
+            for publisher in 100_000..100_005 {
+                rig.publish_remotely(publisher);
+            }
+            rig.shard().append(u64::MAX, GOOD);
+            rig.publish(30_000, 10, FAILING);
+            wait(10).await;
+            assert_eq!(rig.totals().0, 1 + 6 * round);
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn bystander_overtakes_many_bursts_that_saturate_the_target() {
+    const PUBLISHERS: u32 = 100;
+    const BURST: u32 = 180;
+    // The bursts are interleaved, or follow each other.
+    for run_length in [1, BURST] {
+        let rig = Rig::new(SINGLE);
+        rig.set(Mood::Serial);
+        for number in 0..PUBLISHERS * BURST {
+            rig.publish_remotely(number / run_length % PUBLISHERS);
+        }
+        rig.run(async {
+            for _ in 0..2 {
+                let offset = rig.publish_remotely(PUBLISHERS);
+                wait(20).await;
+                assert!(rig.has_accepted(offset), "runs of {run_length}");
+            }
+            rig.set(Mood::Healthy);
+            rig.drain_within(600).await;
+        })
+        .await;
+        assert_eq!(rig.totals(), ((PUBLISHERS * BURST) as usize + 2, 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unanswered_requests_under_many_client_ids_leave_room_for_bystanders() {
+    let rig = Rig::new(SINGLE);
+    rig.run(async {
+        rig.expect_prompt_bystander().await;
+        rig.publish(200, 200, HANGING);
+        wait(8).await;
+        rig.expect_prompt_bystander().await;
+        wait(8).await;
+        let offset = rig.publish_remotely(1_000);
+        wait(1).await;
+        assert!(rig.has_accepted(offset));
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
