@@ -27,6 +27,17 @@ pub(super) enum Load {
     Unknown,
 }
 
+/// Whether another request may start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Room {
+    Free,
+    /// The limit is reached and all requests are overdue. One more may test the target.
+    Probe,
+    /// So many have done that in vain that only a publisher without a part in them may.
+    Reserved,
+    Full,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Growth {
     Doubling,
@@ -78,12 +89,12 @@ impl Concurrency {
 
     /// Messages that make the target hang must not use up the limit. An overdue request does not
     /// count once a later one has been served, and if all are overdue, a few more may try that.
-    pub(super) fn has_room(&self, max_requests: usize, now: Instant) -> bool {
+    pub(super) fn room(&self, max_requests: usize, now: Instant) -> Room {
         if self.in_flight() >= max_requests {
-            return false;
+            return Room::Full;
         }
         if self.in_flight() < self.limit() {
-            return true;
+            return Room::Free;
         }
         let patience = 4 * self.baseline.unwrap_or_default() + OVERDUE_MARGIN;
         let is_overdue = |started: &Instant| now >= *started + patience;
@@ -91,7 +102,12 @@ impl Concurrency {
         let overtaken = earlier.take_while(|(_, started)| is_overdue(started));
         let active = self.in_flight() - overtaken.count();
         let are_all_overdue = self.in_flight.values().next_back().is_some_and(is_overdue);
-        active < self.limit() || (are_all_overdue && active < 2 * self.limit())
+        match active / self.limit() {
+            0 => Room::Free,
+            1 if are_all_overdue => Room::Probe,
+            2 | 3 if are_all_overdue => Room::Reserved,
+            _ => Room::Full,
+        }
     }
 
     pub(super) fn start(&mut self, now: Instant) -> AttemptId {

@@ -98,7 +98,7 @@ struct Driver<'a> {
     next_checkpoint: Instant,
     next_deferral: Instant,
     next_audit: Instant,
-    /// How far the scan had come at the previous audit. Later messages have only just been read.
+    /// How far the reads had come at the previous audit. Later messages have only just been read.
     audited_to: Offset,
     timeout: Duration,
     batch_delay: Duration,
@@ -197,7 +197,7 @@ impl<'a> Driver<'a> {
         if now >= self.next_audit && !self.running.contains(&Job::Audit) {
             self.start_audit(Audit::Oldest);
             self.next_audit = now + REVIEW_INTERVAL;
-            self.audited_to = self.scheduler.window.scanned();
+            self.audited_to = self.intake.read_to();
         }
         self.confirm_health();
         self.report_status();
@@ -407,7 +407,7 @@ impl<'a> Driver<'a> {
         match output {
             Output::Nothing => {}
             Output::Scanned(read, started) => self.on_scanned(&read, started).await,
-            Output::Swept(read) => self.intake.on_swept(&read, window).await,
+            Output::Swept(read) => self.intake.on_swept(&read, &mut self.scheduler).await,
             Output::Refilled(refill, read) => {
                 self.intake.on_refilled(refill, &read, window).await;
                 if read.batch.is_empty() {

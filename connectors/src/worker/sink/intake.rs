@@ -2,28 +2,33 @@
 //!
 //! - The *scan* reads each message once, in order, while the window has room.
 //! - A *refill* reads the messages of deferred lanes again.
-//! - While the scan waits, the *sweep* reads on and settles what a `WHERE` excludes, so that this
-//!   does not fill the sink while its target is down or slow. It also finds Sparkplug births before
-//!   a limit can remove them.
+//! - While the scan waits, the *sweep* reads on, and loads the messages of publishers that have no
+//!   backlog. It settles what a `WHERE` excludes, so that this does not fill the sink while its
+//!   target is down or slow. It also finds Sparkplug births before a limit can remove them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_model::ids::{Offset, StreamOffset};
 use quorate_model::message_log::objects::{ObjectOutcomes, SinkBatch};
-use quorate_model::message_log::{FetchedMessage, MessageBatch};
+use quorate_model::message_log::{FetchedMessage, MessageBatch, Record};
 use tokio::time::Instant;
 
 use super::allowance::Allowances;
 use super::attempt::{Evaluator, has_filter};
+use super::lookahead::Standing;
 use super::outcomes::publisher;
 use super::reader::SinkReader;
-use super::window::{HeldAs, LaneKey, Loaded, Window};
+use super::scheduler::Scheduler;
+use super::window::{HeldAs, LaneKey, Loaded, SenderKey, Window};
 use crate::contract::{Order, Outcome};
 use crate::settings::{EditionId, Settings};
 
 /// The sweep starts once the scan has not reached the end of the sink for this long.
 const MAX_HEALTHY_LAG: Duration = Duration::from_secs(2);
+/// A sweep that only overtakes also waits until the scan has paused for this long. With a faster
+/// target, its reads would take the CPU from delivery.
+const MIN_SCAN_PAUSE: Duration = Duration::from_millis(50);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_LOADED_RETRIES: usize = 4_096;
 /// The work that screening may take for one publisher: a quarter of a CPU, after about 32 ms.
@@ -39,12 +44,6 @@ pub(super) struct Refill {
     from: Offset,
     scanned: Offset,
     end: StreamOffset,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Pass {
-    Scan,
-    Sweep,
 }
 
 /// The messages of a read that are settled without a request.
@@ -63,6 +62,9 @@ pub(super) struct Intake<'a> {
     end: Option<StreamOffset>,
     /// The excluded messages before this offset are settled. At least the window's `scanned`.
     swept: Offset,
+    /// The scan or the sweep has read every earlier message. At least `swept`.
+    read_to: Offset,
+    latest_scan: Instant,
     next_sweep: Instant,
     /// The pending messages from when they are read until their outcome is committed.
     loaded_retries: BTreeSet<Offset>,
@@ -80,6 +82,8 @@ impl<'a> Intake<'a> {
             order,
             end: None,
             swept: Offset::default(),
+            read_to: Offset::default(),
+            latest_scan: Instant::now(),
             next_sweep: Instant::now() + MAX_HEALTHY_LAG,
             loaded_retries: BTreeSet::new(),
             screened: Screened::default(),
@@ -92,15 +96,21 @@ impl<'a> Intake<'a> {
         std::mem::take(&mut self.screened)
     }
 
+    pub(super) const fn read_to(&self) -> Offset {
+        self.read_to
+    }
+
     /// `None` stands for the committed cursor.
     pub(super) fn scan_start(&self, window: &Window) -> Option<Offset> {
         self.end.map(|_| window.scanned())
     }
 
     pub(super) async fn on_scanned(&mut self, read: &SinkBatch, window: &mut Window) {
-        self.admit(&read.batch, window, Pass::Scan).await;
+        self.admit(&read.batch, window).await;
         window.on_scanned(read.batch.next);
         self.swept = self.swept.max(read.batch.next);
+        self.read_to = self.read_to.max(read.batch.next);
+        self.latest_scan = Instant::now();
         self.end = self.end.max(Some(read.end));
         if !read.has_more {
             self.next_sweep = Instant::now() + MAX_HEALTHY_LAG;
@@ -108,16 +118,47 @@ impl<'a> Intake<'a> {
     }
 
     pub(super) fn sweep_start(&self) -> Option<Offset> {
-        let has_use = |edition: &Settings| has_filter(edition) || edition.decodes_sparkplug();
-        let is_needed = Instant::now() >= self.next_sweep
-            && self.reader.settings.editions().any(has_use)
+        let now = Instant::now();
+        let may_overtake =
+            self.order == Order::PerPublisher && now >= self.latest_scan + MIN_SCAN_PAUSE;
+        let is_needed = now >= self.next_sweep
+            && (may_overtake || self.sweep_screens())
             && self.reader.supports_gaps();
-        is_needed.then_some(self.swept)
+        is_needed.then_some(self.read_to)
     }
 
-    pub(super) async fn on_swept(&mut self, read: &SinkBatch, window: &mut Window) {
-        self.admit(&read.batch, window, Pass::Sweep).await;
-        self.swept = self.swept.max(read.batch.next);
+    /// Otherwise it could only exclude the other topics of a stream, whose gaps would free nothing.
+    fn sweep_screens(&self) -> bool {
+        let has_use = |edition: &Settings| has_filter(edition) || edition.decodes_sparkplug();
+        self.reader.settings.editions().any(has_use)
+    }
+
+    pub(super) async fn on_swept(&mut self, read: &SinkBatch, scheduler: &mut Scheduler) {
+        let evaluator = self.evaluator();
+        let screens = self.sweep_screens();
+        let count = read.batch.count();
+        for (index, stored) in read.batch.messages().enumerate() {
+            self.reader.effort.proceed().await;
+            let lane = self.lane(&stored);
+            let standing = if scheduler.is_proven(lane) {
+                Standing::Proven
+            } else if !read.has_more && index + 1 == count {
+                Standing::Newest
+            } else {
+                Standing::Unknown
+            };
+            let window = &mut scheduler.window;
+            if window.try_overtake(lane, sender(&stored), &stored, standing) {
+                self.load(&evaluator, &stored, lane, HeldAs::Overtaking, window);
+            } else if screens {
+                self.settle_if_excluded(&evaluator, &stored);
+            }
+        }
+        self.forget_settled_publishers(&scheduler.window);
+        self.read_to = self.read_to.max(read.batch.next);
+        if screens {
+            self.swept = self.read_to;
+        }
         if !read.has_more {
             self.next_sweep = Instant::now() + SWEEP_INTERVAL;
         }
@@ -192,26 +233,23 @@ impl<'a> Intake<'a> {
             .retain(|offset| !offsets.contains(offset));
     }
 
-    /// A scan loads the messages of the lanes that are not deferred. Of all others, only the excluded
-    /// are settled.
-    async fn admit(&mut self, batch: &MessageBatch, window: &mut Window, pass: Pass) {
+    /// Loads the scan's messages, unless their lane is deferred or they have overtaken it.
+    async fn admit(&mut self, batch: &MessageBatch, window: &mut Window) {
         let evaluator = self.evaluator();
         for stored in batch.messages() {
             self.reader.effort.proceed().await;
             let lane = self.lane(&stored);
-            let is_deferred = window.is_deferred(lane);
-            if pass == Pass::Scan && is_deferred {
+            if window.is_deferred(lane) {
                 window.pass_over(lane, stored.offset);
-            }
-            if pass == Pass::Scan && !is_deferred {
+                self.settle_if_excluded(&evaluator, &stored);
+            } else if !window.has_overtaken(lane, stored.offset) {
                 self.load(&evaluator, &stored, lane, HeldAs::AfterCursor, window);
-            } else if stored.offset >= self.swept {
-                let edition = self.reader.settings.edition_of(&stored, false);
-                if self.screen(&evaluator, &stored, edition) == Some(Outcome::Skipped) {
-                    self.exclude(stored.offset, HeldAs::AfterCursor);
-                }
             }
         }
+        self.forget_settled_publishers(window);
+    }
+
+    fn forget_settled_publishers(&mut self, window: &Window) {
         self.allowances.forget_repaid();
         if !self.unscreened.is_empty() {
             let cursor = window.cursor();
@@ -258,6 +296,16 @@ impl<'a> Intake<'a> {
         outcome
     }
 
+    fn settle_if_excluded(&mut self, evaluator: &Evaluator<'_>, stored: &FetchedMessage<'_>) {
+        if stored.offset < self.swept {
+            return;
+        }
+        let edition = self.reader.settings.edition_of(stored, false);
+        if self.screen(evaluator, stored, edition) == Some(Outcome::Skipped) {
+            self.exclude(stored.offset, HeldAs::AfterCursor);
+        }
+    }
+
     fn load(
         &mut self,
         evaluator: &Evaluator<'_>,
@@ -276,6 +324,7 @@ impl<'a> Intake<'a> {
             topic: stored.topic.into(),
             body: stored.body.into(),
             lane,
+            sender: sender(stored),
             edition,
             held_as,
             accepted: Vec::new(),
@@ -305,4 +354,10 @@ impl<'a> Intake<'a> {
     fn evaluator(&self) -> Evaluator<'a> {
         Evaluator::new(self.reader)
     }
+}
+
+fn sender(stored: &FetchedMessage<'_>) -> SenderKey {
+    let author = Record::decode(stored.body).map(|record| record.author);
+    let holder = author.unwrap_or_default().holder_key();
+    Record::address_of(stored.body).key_in(holder)
 }

@@ -9,6 +9,7 @@
 //! - `scheduler`: what to send next, and what follows from a response.
 //! - `outcomes`: what the next checkpoint commits.
 //! - `window`: the unsettled messages, by publisher.
+//! - `ready`, `lookahead`: which of its lanes goes next, and which may overtake the scan.
 //! - `concurrency`, `pacer`, `health`: how much the target can take, and whether it works.
 
 mod allowance;
@@ -19,9 +20,11 @@ mod driver;
 mod effort;
 mod health;
 mod intake;
+mod lookahead;
 mod outcomes;
 mod pacer;
 mod reader;
+mod ready;
 mod scheduler;
 #[cfg(test)]
 mod tests;

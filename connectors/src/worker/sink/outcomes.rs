@@ -35,7 +35,7 @@ pub(super) struct Outcomes {
 impl Outcomes {
     pub(super) fn ack(&mut self, offset: Offset, held_as: HeldAs) {
         match held_as {
-            HeldAs::AfterCursor => self.recent_acks.push(offset),
+            HeldAs::AfterCursor | HeldAs::Overtaking => self.recent_acks.push(offset),
             HeldAs::Pending => self.acked_retries.push(offset),
         }
     }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use quorate_model::ids::{ObjectId, Offset};
 use tokio::time::Instant;
 
-use super::concurrency::{Concurrency, Load};
+use super::concurrency::{Concurrency, Load, Room};
 use super::health::{AttemptId, BypassLimits, Health, History};
 use super::pacer::{Admission, Pacer};
-use super::window::{Demand, HeldAs, LaneKey, Loaded, Pace, Probe, Window};
+use super::window::{Demand, HeldAs, LaneKey, Loaded, Pace, Probe, SenderKey, Window};
 use crate::contract::{Fault, Limits, Outcome, SendError};
 use crate::settings::{BATCH_DELAY, InvalidSetting, MAX_BACKOFF, Settings};
 use crate::worker::retry::backoff;
@@ -75,6 +75,8 @@ pub(super) struct Scheduler {
     pub(super) window: Window,
     health: Health,
     concurrency: Concurrency,
+    /// The sender of the first message of each request in flight.
+    senders: BTreeMap<AttemptId, SenderKey>,
     pacer: Pacer,
     /// By their due time and latest attempt, each with the end of the pause that the target wants.
     backing_off: BTreeMap<(Instant, AttemptId), (Request, Instant)>,
@@ -181,6 +183,7 @@ impl Scheduler {
             window: Window::default(),
             health: Health::new(settings.max_attempts()?),
             concurrency: Concurrency::new(),
+            senders: BTreeMap::new(),
             pacer: Pacer::new(),
             backing_off: BTreeMap::new(),
             parts: Vec::new(),
@@ -213,6 +216,11 @@ impl Scheduler {
     /// Whether nothing has succeeded since a new request failed.
     pub(super) const fn is_failing(&self) -> bool {
         self.health.is_failing()
+    }
+
+    /// Whether the lane's latest request is known to have succeeded.
+    pub(super) fn is_proven(&self, lane: LaneKey) -> bool {
+        self.health.is_proven(lane)
     }
 
     /// Whether [`Self::on_deliveries`] could lead to a verdict.
@@ -294,7 +302,8 @@ impl Scheduler {
         if let Some(request) = self.bypasses.pop() {
             return self.start(request, now);
         }
-        if self.window.is_empty() || !self.concurrency.has_room(limits.requests, now) {
+        let room = self.concurrency.room(limits.requests, now);
+        if self.window.is_empty() || room == Room::Full {
             return Next::Wait;
         }
         let allowed = self.next_send.max(self.health.next_probe().unwrap_or(now));
@@ -313,6 +322,16 @@ impl Scheduler {
                 self.turn = Turn::New;
             }
         }
+        if room != Room::Free && self.prefer_bystander() {
+            if room == Room::Reserved {
+                limits.messages = 1;
+            }
+            let request = self.take(limits);
+            return self.start(request, now);
+        }
+        if room == Room::Reserved {
+            return Next::Wait;
+        }
         let request = match self.turn {
             Turn::Repeated => self.repeat(now).or_else(|| self.compose(limits, now)),
             Turn::New => self.compose(limits, now).or_else(|| self.repeat(now)),
@@ -326,6 +345,14 @@ impl Scheduler {
         let times = [next_retry, next_partial, next_release];
         let wake = times.into_iter().flatten().min();
         wake.map_or(Next::Wait, Next::WaitUntil)
+    }
+
+    /// Gives the next turn to a lane that is unlikely to hang like the requests in flight. Returns
+    /// whether there is one.
+    fn prefer_bystander(&mut self) -> bool {
+        let suspects: BTreeSet<SenderKey> = self.senders.values().copied().collect();
+        self.window
+            .prefer(|lane, sender| self.health.is_proven(lane) || !suspects.contains(&sender))
     }
 
     fn repeat(&mut self, now: Instant) -> Option<Request> {
@@ -355,6 +382,11 @@ impl Scheduler {
                 Probe::Lightest => Probe::Newest,
             };
         }
+        Some(self.take(limits))
+    }
+
+    /// Needs a ready lane.
+    fn take(&mut self, limits: Limits) -> Request {
         let messages = self.window.take(limits);
         let history = match self.window.pace(messages[0].lane) {
             Pace::Bisecting { since, .. } => History::of_part(since),
@@ -363,7 +395,7 @@ impl Scheduler {
             Pace::Full | Pace::Probation(_) | Pace::Resuming { .. } => History::default(),
         };
         self.turn = Turn::Repeated;
-        Some(Request::new(messages, history))
+        Request::new(messages, history)
     }
 
     fn start(&mut self, request: Request, now: Instant) -> Next {
@@ -375,6 +407,7 @@ impl Scheduler {
             self.next_send = now;
         }
         let attempt = self.concurrency.start(now);
+        self.senders.insert(attempt, request.messages[0].sender);
         let interval = self.pacer.start(attempt, now);
         self.next_send += interval.max(self.time_at_max_rate(request.messages.len()));
         Next::Send(attempt, request)
@@ -396,6 +429,7 @@ impl Scheduler {
     ) -> Option<SendError> {
         self.concurrency
             .finish(attempt, response.load(request.history), now);
+        self.senders.remove(&attempt);
         if let Some(admission) = response.admission() {
             self.pacer.finish(attempt, admission, now);
         }

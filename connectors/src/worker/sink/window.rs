@@ -10,6 +10,9 @@
 //! a deferred lane:   settled | in a request | waiting | only in the shard | not yet scanned
 //!                                                  resume              scanned
 //! ```
+//!
+//! If the window stays full, lanes that it does not have can *overtake* the scan. Until the scan
+//! has caught up with such a lane, it is not deferred.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -19,6 +22,9 @@ use quorate_model::ids::{Offset, Revision, Timestamp};
 use quorate_model::message_log::{Addressees, FetchedMessage, LoggedFor};
 
 use super::health::{AttemptId, History};
+use super::lookahead::{Lookahead, Standing};
+use super::ready::ReadyLanes;
+pub(super) use super::ready::{LaneKey, SenderKey};
 use crate::contract::Limits;
 use crate::settings::EditionId;
 
@@ -30,12 +36,11 @@ const MIN_MESSAGES: usize = 16;
 const MAX_REQUEST_BYTES: usize = 1 << 20;
 const MAX_DEFERRED_LANES: usize = 1_024;
 
-/// The hash of the lane's publisher.
-pub(super) type LaneKey = u64;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HeldAs {
     AfterCursor,
+    /// The same, but the sweep has loaded it, so it counts towards the reserve.
+    Overtaking,
     /// It has a row of its own, as a retried dead letter does, and so does not hold the cursor.
     Pending,
 }
@@ -47,6 +52,7 @@ pub(super) struct Loaded {
     pub(super) topic: Box<str>,
     pub(super) body: Box<[u8]>,
     pub(super) lane: LaneKey,
+    pub(super) sender: SenderKey,
     pub(super) edition: EditionId,
     pub(super) held_as: HeldAs,
     /// Under a `FOREACH` rule, by index, the outputs that the target has accepted in earlier attempts.
@@ -88,15 +94,16 @@ pub(super) struct Window {
     /// Each lane is claimed, deferred, or has waiting messages.
     lanes: BTreeMap<LaneKey, Lane>,
     /// The unclaimed lanes that have waiting messages, each once.
-    ready: VecDeque<LaneKey>,
+    ready: ReadyLanes,
     /// Where each deferred lane resumes. `resume < scanned`.
     deferred: BTreeMap<LaneKey, Offset>,
     /// Every earlier message is settled, in the window, or deferred.
     scanned: Offset,
+    lookahead: Lookahead,
     /// These two include the messages in requests.
     messages: usize,
     bytes: usize,
-    /// In bytes. Refills can add half as much again, and each read one batch.
+    /// In bytes. Refills can add half as much again, overtaking a quarter, and each read one batch.
     capacity: usize,
 }
 
@@ -111,6 +118,11 @@ struct Lane {
     deferred_to: Offset,
     /// Only a deferred lane is parked, and it then has no message that holds the cursor.
     is_parked: bool,
+}
+
+/// What an overtaking message of this size takes of the reserve. It may need a lane of its own.
+const fn reserved_bytes(size: usize) -> usize {
+    size + MESSAGE_OVERHEAD_BYTES + LANE_OVERHEAD_BYTES
 }
 
 impl Loaded {
@@ -135,7 +147,7 @@ impl Loaded {
     }
 
     pub(super) fn holds_cursor(&self) -> bool {
-        self.held_as == HeldAs::AfterCursor
+        self.held_as != HeldAs::Pending
     }
 }
 
@@ -200,7 +212,7 @@ impl Window {
     }
 
     pub(super) fn has_ready(&self, is_wanted: impl Fn(LaneKey) -> bool) -> bool {
-        self.ready.iter().copied().any(is_wanted)
+        self.ready.lanes().any(is_wanted)
     }
 
     pub(super) fn demand(&self) -> Demand {
@@ -217,6 +229,7 @@ impl Window {
 
     pub(super) fn on_scanned(&mut self, next: Offset) {
         self.scanned = self.scanned.max(next);
+        self.lookahead.on_scanned(self.scanned);
     }
 
     /// Every earlier message is settled.
@@ -234,7 +247,11 @@ impl Window {
     pub(super) fn push(&mut self, message: Loaded) {
         let lane = self.lanes.entry(message.lane).or_default();
         if lane.claim.is_none() && lane.waiting.is_empty() {
-            self.ready.push_back(message.lane);
+            self.ready.push_back(message.lane, message.sender);
+        }
+        if message.held_as == HeldAs::Overtaking {
+            let bytes = reserved_bytes(message.size());
+            self.lookahead.charge(message.sender, bytes);
         }
         self.messages += 1;
         self.bytes += message.weight();
@@ -246,8 +263,8 @@ impl Window {
     pub(super) fn can_fill(&self, limits: Limits) -> bool {
         let mut messages = 0;
         let mut bytes = 0;
-        self.ready.iter().any(|key| {
-            let lane = &self.lanes[key];
+        self.ready.lanes().any(|key| {
+            let lane = &self.lanes[&key];
             messages += lane.waiting.len();
             bytes += lane.waiting_bytes;
             let is_limited =
@@ -258,18 +275,23 @@ impl Window {
 
     /// Gives the next turn to the first ready lane that `is_preferred`, or else to the `probe`.
     pub(super) fn promote(&mut self, is_preferred: impl Fn(LaneKey) -> bool, probe: Probe) {
-        let first_weight = |index: &usize| {
-            let lane = &self.lanes[&self.ready[*index]];
-            lane.waiting.front().map(Loaded::weight)
-        };
-        let mut newest_first = (0..self.ready.len()).rev();
-        let preferred = self.ready.iter().position(|key| is_preferred(*key));
-        let index = preferred.or_else(|| match probe {
+        if !self.prefer(|key, _| is_preferred(key)) {
+            let probed = self.find_probe(probe);
+            self.prefer(|key, _| Some(key) == probed);
+        }
+    }
+
+    /// Gives the next turn to the first ready lane that `is_preferred`. Returns false without one.
+    pub(super) fn prefer(&mut self, is_preferred: impl Fn(LaneKey, SenderKey) -> bool) -> bool {
+        self.ready.promote(is_preferred)
+    }
+
+    fn find_probe(&self, probe: Probe) -> Option<LaneKey> {
+        let first_weight = |key: &LaneKey| self.lanes[key].waiting.front().map(Loaded::weight);
+        let mut newest_first = self.ready.lanes().rev();
+        match probe {
             Probe::Newest => newest_first.next(),
             Probe::Lightest => newest_first.min_by_key(first_weight),
-        });
-        if let Some(promoted) = index.and_then(|index| self.ready.remove(index)) {
-            self.ready.push_front(promoted);
         }
     }
 
@@ -277,7 +299,7 @@ impl Window {
     pub(super) fn take(&mut self, limits: Limits) -> Vec<Loaded> {
         let mut taken: Vec<Loaded> = Vec::new();
         let mut bytes = 0;
-        while let Some(&key) = self.ready.front() {
+        while let Some(key) = self.ready.front() {
             let lane = self.lane(key);
             let is_alone = lane.pace != Pace::Full;
             if is_alone && !taken.is_empty() {
@@ -327,6 +349,10 @@ impl Window {
     pub(super) fn forget(&mut self, message: &Loaded) {
         self.messages -= 1;
         self.bytes -= message.weight();
+        if message.held_as == HeldAs::Overtaking {
+            let bytes = reserved_bytes(message.size());
+            self.lookahead.credit(message.sender, bytes);
+        }
     }
 
     pub(super) fn pace(&self, key: LaneKey) -> Pace {
@@ -341,13 +367,14 @@ impl Window {
         if lane.waiting.capacity() > 4 * lane.waiting.len().max(1) {
             lane.waiting.shrink_to_fit();
         }
-        if lane.waiting.is_empty() {
-            self.remove_if_unused(key);
-        } else if matches!(pace, Pace::Bisecting { .. }) {
+        let Some(sender) = lane.waiting.front().map(|next| next.sender) else {
+            return self.remove_if_unused(key);
+        };
+        if matches!(pace, Pace::Bisecting { .. }) {
             // Only single messages show that the target is down, so get to them quickly.
-            self.ready.push_front(key);
+            self.ready.push_front(key, sender);
         } else {
-            self.ready.push_back(key);
+            self.ready.push_back(key, sender);
         }
     }
 
@@ -371,7 +398,7 @@ impl Window {
         }
         let has_waiting = |lane: &Lane| !lane.waiting.is_empty();
         self.ready
-            .retain(|key| self.lanes.get(key).is_some_and(has_waiting));
+            .retain(|key| self.lanes.get(&key).is_some_and(has_waiting));
     }
 
     /// Whether the lane has messages beyond those in its request.
@@ -390,6 +417,56 @@ impl Window {
         lane.deferred_to = lane.deferred_to.max(offset.next());
     }
 
+    /// Returns whether the sweep must load this message as [`HeldAs::Overtaking`]. Otherwise it is
+    /// left to the scan. Call it for each message beyond the scan, in order.
+    pub(super) fn try_overtake(
+        &mut self,
+        key: LaneKey,
+        sender: SenderKey,
+        stored: &FetchedMessage<'_>,
+        standing: Standing,
+    ) -> bool {
+        let is_behind = self.lanes.contains_key(&key) && !self.is_ahead(key);
+        if !is_behind && !self.lookahead.may_have_passed(key) {
+            let bytes = reserved_bytes(stored.topic.len() + stored.body.len());
+            if bytes <= self.lookahead.room(sender, standing, self.capacity) {
+                self.lookahead.set_end(key, sender, stored.offset.next());
+                return true;
+            }
+            self.fall_back(key);
+        }
+        self.lookahead.pass(key, stored.offset, self.capacity);
+        false
+    }
+
+    /// Leaves the waiting messages of a lane to the scan, so that bursts do not fill the reserve.
+    fn fall_back(&mut self, key: LaneKey) {
+        let scanned = self.scanned;
+        let Some(lane) = self.lanes.get_mut(&key) else {
+            return;
+        };
+        // The lane keeps one message, and so its turn.
+        let first = lane.waiting.front().map(|message| message.offset);
+        let removed = lane.extract(|message| {
+            message.holds_cursor() && message.offset >= scanned && Some(message.offset) != first
+        });
+        if let Some(oldest) = removed.front() {
+            self.lookahead.set_end(key, oldest.sender, oldest.offset);
+        }
+        for message in &removed {
+            self.forget(message);
+        }
+    }
+
+    /// Whether the sweep has loaded a message that the scan has found.
+    pub(super) fn has_overtaken(&self, key: LaneKey, offset: Offset) -> bool {
+        self.lookahead.end_of(key).is_some_and(|end| offset < end)
+    }
+
+    fn is_ahead(&self, key: LaneKey) -> bool {
+        self.lookahead.end_of(key).is_some()
+    }
+
     /// Cuts the heavy lanes down to half of the window together. What they give up is read twice,
     /// so while the target is kept busy, only a lane that stands out counts as heavy.
     pub(super) fn defer_heavy_lanes(&mut self, demand: Demand) {
@@ -399,7 +476,7 @@ impl Window {
         };
         let mut heavy: Vec<LaneKey> = self.deferred.keys().copied().collect();
         for (key, lane) in &self.lanes {
-            if lane.waiting_bytes > min_bytes && !self.is_deferred(*key) {
+            if lane.waiting_bytes > min_bytes && !self.is_deferred(*key) && !self.is_ahead(*key) {
                 heavy.push(*key);
             }
         }
@@ -420,7 +497,7 @@ impl Window {
         let mut messages = claimed.iter().chain(&lane.waiting);
         // Reading a message again would forget which of its outputs the target has accepted.
         let can_reload = |message: &Loaded| message.holds_cursor() && message.accepted.is_empty();
-        is_heavy && can_defer && messages.all(can_reload)
+        is_heavy && can_defer && !self.is_ahead(key) && messages.all(can_reload)
     }
 
     /// Ends the claim of one lane's failed messages, and parks it. Needs [`Self::can_park`].
@@ -434,17 +511,17 @@ impl Window {
 
     /// Parks the heavy ready lanes other than the newest and those that `is_spared`, and returns them.
     pub(super) fn park_ready(&mut self, is_spared: impl Fn(LaneKey) -> bool) -> Vec<LaneKey> {
-        let newest = self.ready.back().copied();
-        let mut parked = Vec::new();
-        for key in std::mem::take(&mut self.ready) {
-            if Some(key) != newest && !is_spared(key) && self.can_park(key, &[]) {
+        let mut candidates: Vec<LaneKey> = self.ready.lanes().collect();
+        candidates.pop();
+        let mut parked = BTreeSet::new();
+        for key in candidates {
+            if !is_spared(key) && self.can_park(key, &[]) {
                 self.park(key);
-                parked.push(key);
-            } else {
-                self.ready.push_back(key);
+                parked.insert(key);
             }
         }
-        parked
+        self.ready.retain(|key| !parked.contains(&key));
+        parked.into_iter().collect()
     }
 
     fn park(&mut self, key: LaneKey) {
@@ -460,6 +537,7 @@ impl Window {
     }
 
     fn cut(&mut self, key: LaneKey, share: usize) {
+        assert!(!self.is_ahead(key), "no refill reads beyond the scan");
         let lane = self.lane(key);
         if lane.waiting_bytes <= share {
             return;
