@@ -62,6 +62,32 @@ fn burst_exceeds_a_queue_by_at_most_a_sixteenth_and_one_message() {
 }
 
 #[test]
+fn burst_under_many_client_ids_does_not_escape_the_window() {
+    run(cluster(1, 1), |sim| {
+        let small = ObjectSpec {
+            max_bytes: LIMIT,
+            ..spec(ObjectKind::Queue, "q")
+        };
+        let queue = create(sim, "q", small);
+        let connect = |number| sim.connect(2, &format!("flooder{number}"));
+        let mut flooders: Vec<Client> = (0..100).map(connect).collect();
+        // Each is too small to make its connection a heavy publisher.
+        let payload = vec![0; 25_000];
+        for flooder in &mut flooders {
+            flooder.send_publish(&Publish {
+                packet_id: Some(to_packet_id(1)),
+                ..qos1("q/a", &payload)
+            });
+        }
+        for flooder in &mut flooders {
+            let _puback = flooder.receive();
+        }
+        let held = stats(sim, queue).held.bytes;
+        assert!((LIMIT..=LIMIT + LIMIT / 4).contains(&held), "{held}");
+    });
+}
+
+#[test]
 fn delayed_burst_stays_close_to_its_share_and_gets_no_other_principal_refused() {
     let plan = FullClusterPlan {
         max_delayed_bytes: Some(LIMIT),
