@@ -24,7 +24,7 @@ use crate::messaging::persistent::LogReader;
 use crate::shared::Shared;
 use crate::state::connection::{
     Barriers, Connection, Connections, PauseReason, Phase, QueuedPacket, Received, Resource,
-    Retransmissions,
+    Retransmissions, without_allowance,
 };
 use crate::state::session::{SessionEntry, Sessions};
 use crate::state::turn::{Effect, Timer, Turn};
@@ -298,14 +298,17 @@ impl PacketHandler<'_> {
         })
     }
 
-    /// Holds a heavy publisher's message if an object that it matches has a closed window.
+    /// Holds a message if an object that it matches has a closed window, and either its publisher
+    /// is heavy or its sender has overdrawn that window.
     #[cold]
     fn hold_for_objects(&self, connection: &Connection, frame: Frame<'_>) -> Option<Hold> {
         let cost = self.resolved_len(connection, frame);
         let now = self.turn.now();
         // All objects share one debt.
         let any_object = Resource::Object(ObjectId::DELAYED);
-        if connection.usage.due_at(any_object, cost, now) <= now {
+        let is_heavy = connection.usage.due_at(any_object, cost, now) > now;
+        let windows = &self.shared.log.windows;
+        if !is_heavy && !windows.is_any_overdrawn() {
             return None;
         }
         let topic = self.resolved_topic(connection, frame)?;
@@ -324,7 +327,15 @@ impl PacketHandler<'_> {
                 }
             });
         }
-        let windows = &self.shared.log.windows;
+        let sender = self.sessions[connection.session()?].access.sender_key();
+        let is_overdrawn = |id: &ObjectId| windows.is_overdrawn_by(*id, sender);
+        if let Some(overdrawn) = matching.iter().copied().find(is_overdrawn) {
+            let cost = without_allowance(cost);
+            return Some(Hold::Congested(Resource::Object(overdrawn), cost));
+        }
+        if !is_heavy {
+            return None;
+        }
         let closed = matching.into_iter().find(|id| windows.is_closed(*id))?;
         Some(Hold::Congested(Resource::Object(closed), cost))
     }

@@ -6,8 +6,11 @@
 //! again as a status takes to arrive. While a window is full, it is *closed*, and the object's heavy
 //! publishers wait (see `state::connection::fair_share`).
 //!
+//! A new connection is never heavy, so a window also counts what each *sender*, a principal at one
+//! address, adds while it is closed. All connections of a sender that has *overdrawn* it wait.
+//!
 //! The latest reading that any node has had below the limit includes every message that had left a
-//! window by then. The excess is thus at most the sum of the nodes' windows.
+//! window by then. The excess is thus at most the sum of the nodes' windows and overdrafts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,15 +25,22 @@ use quorate_mqtt::time::MonotonicTime;
 const WINDOWS_PER_LIMIT: u64 = 16;
 /// A smaller window would need a reading for almost every message.
 const MIN_WINDOW_BYTES: u64 = 32 * 1024;
+/// A sender may add this part of a closed window's capacity.
+const OVERDRAFT_PART: u64 = 4;
+/// What one light publisher can add in `STATUS_DELAY_MS`.
+const MIN_OVERDRAFT_BYTES: u64 = 64 * 1024;
+/// Bounds the memory of a window. The senders in one bucket count as one.
+const SENDER_BUCKETS: u64 = 1_024;
 /// Covers a step of the object shard's leader, a commit of the metadata group, and the feed.
 const STATUS_DELAY_MS: u64 = 500;
 
 #[derive(Debug, Default)]
 pub(crate) struct ObjectWindows {
     state: Mutex<State>,
-    /// These two summarise `state`, so that it is locked only while a window is half full.
+    /// These summarise `state`, so that it is locked only while a window is half full.
     is_any_due: AtomicBool,
     is_any_closed: AtomicBool,
+    is_any_overdrawn: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -51,6 +61,10 @@ struct Window {
     stage: Stage,
     /// Publishers may be waiting for it. A larger `capacity` can open it between two reviews.
     was_closed: bool,
+    /// The bytes that each bucket of senders has added since the window has closed.
+    overdrafts: BTreeMap<u64, u64>,
+    /// Some of those have exceeded the allowance.
+    is_overdrawn: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -93,6 +107,12 @@ impl Window {
     const fn is_half_full(&self) -> bool {
         self.used >= self.capacity / 2
     }
+
+    fn is_overdrawn_by(&self, sender: u64) -> bool {
+        let allowance = MIN_OVERDRAFT_BYTES.max(self.capacity / OVERDRAFT_PART);
+        let overdraft = self.overdrafts.get(&(sender % SENDER_BUCKETS));
+        self.is_closed() && overdraft.is_some_and(|bytes| *bytes > allowance)
+    }
 }
 
 /// What `amount` counts towards the object's limit.
@@ -112,6 +132,7 @@ impl ObjectWindows {
         limit: u64,
         node_count: u64,
         size: u32,
+        sender: u64,
     ) -> WindowCharge {
         let bytes = counted_bytes(id, Amount::one(size));
         let mut state = self.state.lock();
@@ -119,6 +140,14 @@ impl ObjectWindows {
         let window = windows.entry(id).or_default();
         window.limit = limit;
         window.capacity = MIN_WINDOW_BYTES.max(limit / WINDOWS_PER_LIMIT / node_count);
+        if window.is_closed() {
+            let bucket = sender % SENDER_BUCKETS;
+            *window.overdrafts.entry(bucket).or_default() += bytes;
+            if window.is_overdrawn_by(sender) {
+                window.is_overdrawn = true;
+                self.is_any_overdrawn.store(true, Ordering::Relaxed);
+            }
+        }
         window.used += bytes;
         if window.is_half_full() && due.insert(id) {
             self.is_any_due.store(true, Ordering::Relaxed);
@@ -143,6 +172,16 @@ impl ObjectWindows {
         state.windows.get(&id).is_some_and(Window::is_closed)
     }
 
+    pub(crate) fn is_any_overdrawn(&self) -> bool {
+        self.is_any_overdrawn.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_overdrawn_by(&self, id: ObjectId, sender: u64) -> bool {
+        let state = self.state.lock();
+        let window = state.windows.get(&id);
+        window.is_some_and(|window| window.is_overdrawn_by(sender))
+    }
+
     /// Call it in each turn, and after each write and reading.
     pub(crate) fn review(&self, now: MonotonicTime) -> WindowReview {
         let mut review = WindowReview::default();
@@ -152,6 +191,7 @@ impl ObjectWindows {
         let mut state = self.state.lock();
         let State { windows, due } = &mut *state;
         let mut is_any_closed = false;
+        let mut is_any_overdrawn = false;
         due.retain(|id| {
             let Some(window) = windows.get_mut(id) else {
                 return false;
@@ -164,6 +204,10 @@ impl ObjectWindows {
             }
             review.has_opened |= window.was_closed && !window.is_closed();
             window.was_closed = window.is_closed();
+            if !window.is_closed() {
+                window.overdrafts.clear();
+                window.is_overdrawn = false;
+            }
             if window.stage == Stage::Idle && window.is_half_full() {
                 let bytes = window.written.swap(0, Ordering::Acquire);
                 if bytes > 0 {
@@ -172,10 +216,13 @@ impl ObjectWindows {
                 }
             }
             is_any_closed |= window.is_closed();
+            is_any_overdrawn |= window.is_overdrawn;
             window.stage != Stage::Idle || window.is_half_full()
         });
         self.is_any_due.store(!due.is_empty(), Ordering::Relaxed);
         self.is_any_closed.store(is_any_closed, Ordering::Relaxed);
+        self.is_any_overdrawn
+            .store(is_any_overdrawn, Ordering::Relaxed);
         review
     }
 
@@ -215,20 +262,21 @@ mod tests {
 
     const ID: ObjectId = ObjectId::new(1);
     const LIMIT: u32 = 32 << 20;
+    const SENDER: u64 = 7;
     const NOW: MonotonicTime = MonotonicTime::from_millis(1_000);
 
     #[test]
     fn window_that_a_higher_limit_opens_resumes_its_publishers() {
         let windows = ObjectWindows::default();
-        let _small = windows.charge(ID, u64::from(LIMIT) / 16, 1, LIMIT / 256);
+        let _small = windows.charge(ID, u64::from(LIMIT) / 16, 1, LIMIT / 256, SENDER);
         assert!(windows.is_closed(ID) && !windows.review(NOW).has_opened);
-        let _large = windows.charge(ID, u64::from(LIMIT), 1, 1);
+        let _large = windows.charge(ID, u64::from(LIMIT), 1, 1, SENDER);
         assert!(windows.review(NOW).has_opened && !windows.is_any_closed());
     }
 
     /// Fills the window of one of two nodes.
     fn fill(windows: &ObjectWindows) -> WindowCharge {
-        windows.charge(ID, LIMIT.into(), 2, 1 << 20)
+        windows.charge(ID, LIMIT.into(), 2, 1 << 20, SENDER)
     }
 
     fn report(windows: &ObjectWindows, held_bytes: u32) {
@@ -253,6 +301,22 @@ mod tests {
         report(&windows, LIMIT - 1);
         assert!(windows.review(NOW).has_opened);
         assert!(!windows.is_any_closed() && !windows.is_closed(ID));
+    }
+
+    #[test]
+    fn only_the_sender_that_adds_much_to_a_closed_window_has_overdrawn_it_until_it_opens() {
+        let windows = ObjectWindows::default();
+        drop(fill(&windows));
+        assert!(!windows.is_any_overdrawn());
+        drop(fill(&windows));
+        drop(windows.charge(ID, LIMIT.into(), 2, 1_000, SENDER + 1));
+        assert_eq!(windows.review(NOW).to_read, [ID]);
+        assert!(windows.is_any_overdrawn() && windows.is_overdrawn_by(ID, SENDER));
+        assert!(!windows.is_overdrawn_by(ID, SENDER + 1));
+        report(&windows, 0);
+        assert!(windows.review(NOW).has_opened);
+        drop(fill(&windows));
+        assert!(!windows.is_any_overdrawn() && !windows.is_overdrawn_by(ID, SENDER));
     }
 
     #[test]

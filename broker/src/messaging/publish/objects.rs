@@ -348,9 +348,12 @@ impl PublishHandler<'_> {
         let mut charges = Vec::new();
         for object in &planned.objects {
             // Only a connection can be made to wait, so other messages must not close a window.
-            if let Some(limit) = object.refusal_limit.filter(|_| origin.session.is_some()) {
+            if let Some(limit) = object.refusal_limit
+                && let Some(session) = origin.session
+            {
+                let sender = self.sessions[session].access.sender_key();
                 let windows = &self.shared.log.windows;
-                charges.push(windows.charge(object.id, limit, node_count, size));
+                charges.push(windows.charge(object.id, limit, node_count, size, sender));
             }
         }
         Append {

@@ -47,6 +47,12 @@ pub(crate) enum Resource {
     Object(ObjectId),
 }
 
+/// What to check a message of `cost` bytes with if its connection is to have no free debt, and only
+/// the rate of one with a surcharge.
+pub(crate) const fn without_allowance(cost: usize) -> usize {
+    FREE_DEBT_BYTES as usize + SURCHARGE_FACTOR * cost
+}
+
 /// One connection's debts. Each is stored as the time at which it is repaid, multiplied by
 /// `REPAID_BYTES_PER_MS`, so that it needs no update as time passes.
 #[derive(Clone, Debug, Default)]

@@ -25,8 +25,8 @@ use std::cell::Cell;
 use std::net::SocketAddr;
 
 pub(crate) use contention::NodeContention;
-pub(crate) use fair_share::Resource;
 use fair_share::Usage;
+pub(crate) use fair_share::{Resource, without_allowance};
 pub(crate) use identity::{Authorities, Identity};
 use occupancy::Registration;
 pub(crate) use occupancy::{Capacity, Occupancy, Occupant, Pool};

@@ -10,6 +10,7 @@ use quorate_model::access::{
 use quorate_model::retained::QoS;
 use quorate_model::session::Subscription;
 use quorate_model::session::client_id::ClientId;
+use quorate_model::stable_hash::{AddressHash, stable_hash};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::time::MonotonicTime;
 
@@ -77,6 +78,12 @@ impl SessionAccess {
 
     pub(crate) const fn identity(&self) -> &Identity {
         &self.identity
+    }
+
+    /// Equal for the clients of one principal at one address, whatever their IDs.
+    pub(crate) fn sender_key(&self) -> u64 {
+        let user = self.user().map_or("", |user| user.as_str());
+        AddressHash::of(self.identity.address).key_in(stable_hash(0, user.as_bytes()))
     }
 
     pub(crate) fn user(&self) -> Option<&UserName> {
