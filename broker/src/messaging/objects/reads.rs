@@ -251,6 +251,55 @@ mod tests {
         assert!((140..=152).contains(&scans_of_one_client));
     }
 
+    fn device(number: u64) -> Requester {
+        Requester::new(7, Some("fleet"), &number.to_string())
+    }
+
+    fn scanning_fleet(readers: u64) -> ReadQueue {
+        let mut queue = ReadQueue::new();
+        for number in 0..readers {
+            queue.push(OutletId(number), device(number), ReadKind::Scan);
+        }
+        queue
+    }
+
+    #[test]
+    fn fleet_that_shares_no_scan_catches_up_with_a_growing_stream() {
+        let now = MonotonicTime::from_millis(1_000);
+        let mut queue = scanning_fleet(30);
+        // In reads.
+        let mut end = 50;
+        let mut positions = [0; 30];
+        let mut reads = 0;
+        while let Some(permit) = queue.pop(now) {
+            queue.finish(permit);
+            let number = permit.reader.0;
+            positions[number as usize] += 1;
+            if positions[number as usize] < end {
+                queue.push(permit.reader, device(number), ReadKind::Scan);
+            }
+            reads += 1;
+            end += u32::from(reads % 20 == 0);
+            assert!(reads < 50_000, "{positions:?} of {end}");
+        }
+        assert!(positions.iter().all(|position| *position >= 50));
+    }
+
+    #[test]
+    fn reader_that_never_catches_up_leaves_the_others_half_of_their_turns() {
+        let now = MonotonicTime::from_millis(1_000);
+        let mut queue = scanning_fleet(30);
+        let mut reads = [0; 30];
+        for _ in 0..10 * 30 {
+            let permit = queue.pop(now).unwrap();
+            queue.finish(permit);
+            let number = permit.reader.0;
+            reads[number as usize] += 1;
+            queue.push(permit.reader, device(number), ReadKind::Scan);
+        }
+        assert!(reads.iter().all(|count| *count >= 5), "{reads:?}");
+    }
+
     #[test]
     fn replay_starts_while_scans_fill_their_slots() {
         let now = MonotonicTime::from_millis(1_000);
