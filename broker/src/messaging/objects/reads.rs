@@ -4,6 +4,9 @@
 //! One that passes over most of what it reads is a *scan*, and costs its client nothing. Each kind
 //! has its own slots, and a principal's scans are paced. A core bounds the bytes that one read
 //! scans, so equal turns are equal shares of those.
+//!
+//! With equal turns alone, a fleet's readers would all finish last, or never if the stream grows.
+//! So each *lends* every other turn to the oldest, which takes along those that it reaches.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,12 +47,22 @@ pub(super) const FULL_READ_MESSAGES: u64 = 8_192;
 /// Readers share a scan only within a block of this many consecutive IDs, which bounds its work.
 const SHARING_BLOCK: u64 = 1_024;
 /// With fewer other readers, separate reads cost less than one that no core filters.
-pub(super) const MIN_COMPANIONS: usize = 3;
+const MIN_COMPANIONS: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadKind {
     Replay,
     Scan,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Loan {
+    /// The reader is to lend this turn, if an older one waits.
+    Due,
+    /// It has lent its previous turn, and keeps this one.
+    Made,
+    /// The turn is that of `requester`, which has lent it to the reader.
+    Received,
 }
 
 /// The right to send one read. It must be passed to [`ReadQueue::finish`].
@@ -58,6 +71,7 @@ pub(super) struct Permit {
     pub(super) reader: OutletId,
     pub(super) requester: Requester,
     pub(super) kind: ReadKind,
+    loan: Loan,
 }
 
 /// What a read has cost.
@@ -118,12 +132,17 @@ impl ReadQueue {
     }
 
     pub(super) fn push(&mut self, reader: OutletId, requester: Requester, kind: ReadKind) {
-        let permit = Permit {
+        self.insert(Permit {
             reader,
             requester,
             kind,
-        };
-        let ticket = self.queue(kind).push(requester, permit);
+            loan: Loan::Due,
+        });
+    }
+
+    fn insert(&mut self, permit: Permit) {
+        let reader = permit.reader;
+        let ticket = self.queue(permit.kind).push(permit.requester, permit);
         let previous = self.waiting.insert(reader, (permit, ticket));
         assert!(previous.is_none(), "{reader:?} waits for two reads");
     }
@@ -137,11 +156,43 @@ impl ReadQueue {
     pub(super) fn pop(&mut self, now: MonotonicTime) -> Option<Permit> {
         let permit = self.replays.pop(now).or_else(|| self.scans.pop(now))?;
         self.waiting.remove(&permit.reader);
-        Some(permit)
+        Some(self.lend(permit).unwrap_or(permit))
     }
 
-    /// The waiting readers that may share the read. None of them starts its own before that has
-    /// finished, because their principal has one slot for scans.
+    /// Returns the permit of the reader that gets this turn instead. The lender then waits again.
+    fn lend(&mut self, turn: Permit) -> Option<Permit> {
+        if turn.loan != Loan::Due {
+            return None;
+        }
+        let oldest = *self.companions(turn).first()?;
+        if oldest > turn.reader {
+            return None;
+        }
+        self.remove(oldest);
+        self.insert(Permit {
+            loan: Loan::Made,
+            ..turn
+        });
+        Some(Permit {
+            reader: oldest,
+            loan: Loan::Received,
+            ..turn
+        })
+    }
+
+    /// How many companions make it worth sharing the read. Among many readers, the oldest takes
+    /// along even a single one, because more will join them.
+    pub(super) fn min_companions(&self, permit: Permit) -> usize {
+        let has_many = self.scans.waiting(permit.requester.principal) >= MANY_SCANS;
+        if has_many && permit.loan == Loan::Received {
+            1
+        } else {
+            MIN_COMPANIONS
+        }
+    }
+
+    /// The waiting readers that may share the read, the oldest first. None of them starts its own
+    /// before that has finished, because their principal has one slot for scans.
     pub(super) fn companions(&self, permit: Permit) -> Vec<OutletId> {
         let principal = permit.requester.principal;
         let may_share = |other: &Permit| {
@@ -203,11 +254,10 @@ mod tests {
     fn scans_per_second(reactors: usize, readers: u64, clients: u64, is_contended: bool) -> usize {
         let debts = Debts::default();
         let mut queues: Vec<ReadQueue> = (0..reactors).map(|_| ReadQueue::new()).collect();
+        let requester_of = |number: u64| device(number % clients);
         for queue in &mut queues {
             for number in 0..readers {
-                let client_id = (number % clients).to_string();
-                let requester = Requester::new(7, Some("fleet"), &client_id);
-                queue.push(OutletId(number), requester, ReadKind::Scan);
+                queue.push(OutletId(number), requester_of(number), ReadKind::Scan);
             }
         }
         let cost = ReadCost {
@@ -225,7 +275,7 @@ mod tests {
                 assert!(queue.pop(now).is_none());
                 queue.finish(permit);
                 queue.charge_scan(permit.requester, cost, &debts, now);
-                queue.push(permit.reader, permit.requester, ReadKind::Scan);
+                queue.push(permit.reader, requester_of(permit.reader.0), ReadKind::Scan);
                 scans += 1;
             }
         }

@@ -39,7 +39,7 @@ use quorate_mqtt::time::MonotonicTime;
 
 use super::access::ResolvedStream;
 use super::outlet::{self, Outlet, OutletId};
-use super::reads::{FULL_READ_MESSAGES, MIN_COMPANIONS, Permit, ReadCost, ReadKind, ReadQueue};
+use super::reads::{FULL_READ_MESSAGES, Permit, ReadCost, ReadKind, ReadQueue};
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
 use crate::messaging::persistent::Checkpoints;
 use crate::shared::Shared;
@@ -314,7 +314,7 @@ impl Streams {
                 reader.delivered = 0;
             }
         }
-        if companions.len() < MIN_COMPANIONS {
+        if companions.len() < self.queue.min_companions(permit) {
             return None;
         }
         by_filter
