@@ -1,6 +1,9 @@
 //! Tests of persistent sessions: what the broker stores in the cluster, and what clients see when
 //! they resume.
 
+use std::num::NonZeroU32;
+use std::sync::atomic::Ordering;
+
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::{LogAlarm, Record};
 use quorate_model::retained::QoS;
@@ -119,6 +122,35 @@ fn unacked_shared_messages_go_to_another_member() {
     let mut first = broker.connect(&persistent_connect(Version::V5, "first"));
     first.expect_and_ack("t", b"three");
     first.expect_nothing_pending();
+}
+
+/// Persistent members get their messages from the log, and clean ones directly.
+#[test]
+fn oversized_shared_message_is_dropped_only_if_no_member_accepts_it() {
+    const LARGE: &[u8] = &[7; 2_000];
+    for is_persistent in [false, true] {
+        let broker = broker_with_log();
+        let join = |id: &str, limit: u32| {
+            let mut connect = Connect::new(Version::V5, id);
+            connect.session_expiry_s = is_persistent.then_some(600);
+            connect.maximum_packet_size = NonZeroU32::new(limit);
+            broker.subscriber_with(&connect, "$share/g/t", QoS::AtLeastOnce)
+        };
+        let _small: Vec<Client> = (0..60)
+            .map(|number| join(&number.to_string(), 1_000 + number))
+            .collect();
+        let mut publisher = broker.client(Version::V5, "publisher");
+        publisher.publish(&message("t", QoS::AtLeastOnce, LARGE));
+        let dropped = &broker.broker().metrics().dropped_too_large;
+        wait_until(|| dropped.load(Ordering::Relaxed) == 1);
+
+        let mut large = join("large", 3_000);
+        for _ in 0..10 {
+            publisher.publish(&message("t", QoS::AtLeastOnce, LARGE));
+            large.expect_and_ack("t", LARGE);
+        }
+        assert_eq!(dropped.load(Ordering::Relaxed), 1);
+    }
 }
 
 /// Without its copy of the cluster state (the view), the broker cannot tell whether a session on

@@ -522,6 +522,96 @@ fn message_that_is_never_acked_is_recalled() {
     assert_eq!(fixture.receive(2), [(0, true)]);
 }
 
+fn too_large(offset: u64) -> GroupReport {
+    let attempt = FailedAttempt {
+        offset: Offset::new(offset),
+        number: 1,
+        failure: Failure::TooLarge,
+    };
+    GroupReport {
+        failed: vec![attempt],
+        ..progress(GROUP, UNLIMITED, &[], &[])
+    }
+}
+
+/// Message 0 is too large for node 1, and node 2 has not registered yet.
+fn group_with_an_oversized_message() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.register(1, UNLIMITED);
+    fixture.append("t", 1);
+    assert_eq!(attempts(&mut fixture, 1), [(0, 0)]);
+    fixture.report(1, vec![too_large(0)]);
+    assert!(fixture.receive(1).is_empty());
+    fixture
+}
+
+/// Polls once. Returns each offset with its failed attempts.
+fn attempts(fixture: &mut Fixture, node: u64) -> Vec<(u64, u32)> {
+    let deliveries = fixture.poll(node).deliveries.into_iter();
+    deliveries
+        .map(|delivery| (delivery.offset.get(), delivery.failed_attempts))
+        .collect()
+}
+
+#[test]
+fn oversized_message_waits_for_another_node_and_delays_no_other() {
+    let mut fixture = group_with_an_oversized_message();
+    fixture.register(2, 0);
+    fixture.append("t", 1);
+    assert_eq!(fixture.receive_offsets(1), [1]);
+    fixture.report(1, vec![progress(GROUP, UNLIMITED, &[1], &[])]);
+    assert!(fixture.checkpoint().is_empty());
+    fixture.report(2, vec![progress(GROUP, ONE, &[], &[])]);
+    assert_eq!(fixture.receive(2), [(0, false)]);
+    fixture.report(2, vec![progress(GROUP, ONE, &[0], &[])]);
+    assert_eq!(fixture.checkpoint(), [2]);
+}
+
+#[test]
+fn oversized_message_gets_a_last_attempt_once_every_node_has_refused_it() {
+    let mut fixture = group_with_an_oversized_message();
+    fixture.register(2, UNLIMITED);
+    assert_eq!(attempts(&mut fixture, 2), [(0, 0)]);
+    let refusal = GroupReport {
+        limit: 0,
+        ..too_large(0)
+    };
+    fixture.report(2, vec![refusal]);
+    assert_eq!(attempts(&mut fixture, 1), [(0, 1)]);
+}
+
+#[test]
+fn oversized_message_does_not_wait_for_a_node_that_is_gone_or_has_no_connected_member() {
+    let mut fixture = group_with_an_oversized_message();
+    let offline = GroupReport {
+        members: 0,
+        ..registration(GROUP, 0, &[], &[])
+    };
+    fixture.report(2, vec![offline]);
+    assert_eq!(attempts(&mut fixture, 1), [(0, 1)]);
+
+    let mut fixture = group_with_an_oversized_message();
+    fixture.log.nodes_up = vec![1];
+    fixture.dispatcher.tick(&fixture.log, fixture.now);
+    assert_eq!(attempts(&mut fixture, 1), [(0, 1)]);
+}
+
+#[test]
+fn oversized_message_waits_for_a_hung_node_only_until_it_is_overdue() {
+    let mut fixture = group_with_an_oversized_message();
+    fixture.register(2, 0);
+    fixture.append("t", 1);
+    assert_eq!(fixture.receive_offsets(1), [1]);
+    // The first recall only establishes which messages are old.
+    let acks = vec![1; FORCED_RECALL_ACKS as usize];
+    for _ in 0..2 {
+        assert!(fixture.receive(1).is_empty());
+        fixture.report(1, vec![progress(GROUP, UNLIMITED, &acks, &[])]);
+        fixture.checkpoint();
+    }
+    assert_eq!(attempts(&mut fixture, 1), [(0, 1)]);
+}
+
 #[test]
 fn keyed_message_waits_for_its_node_while_that_has_members() {
     let mut fixture = Fixture::new();

@@ -29,6 +29,19 @@ fn queued_messages_are_redispatched_on_close() {
 }
 
 #[test]
+fn oversized_message_is_refused_instead_of_queued() {
+    let mut client = open_with_connect(|connect| {
+        connect.receive_maximum = 1.try_into().ok();
+        connect.maximum_packet_size = 50.try_into().ok();
+    });
+    client.deliver("sent", 1);
+    let large = test_message("a", 1).payload_len(100).shared(1);
+    assert_eq!(client.deliver_message(&large), "dropped, TooLarge");
+    let small = test_message("a", 1).shared(1);
+    assert_eq!(client.deliver_message(&small), "queued");
+}
+
+#[test]
 fn inflight_qos1_is_redispatched_when_session_ends() {
     let mut client = client_with_quota_of_one(10);
     client.deliver_message(&test_message("a", 1).shared(1));
