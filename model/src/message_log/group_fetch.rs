@@ -90,8 +90,9 @@ pub struct GroupReport {
     pub acked: Vec<Offset>,
     /// Messages that no member has taken or acknowledged, to be assigned again.
     pub returned: Vec<Offset>,
-    /// Like `returned`, but each counts as an attempt. Only for an object. A registration repeats
-    /// those that may not be committed.
+    /// Like `returned`, but each counts as an attempt. A registration repeats those of an object
+    /// that may not be committed. For a logged group, from cluster version 4 on, these are the
+    /// messages that are too large for every connected member on the consumer's node.
     pub failed: Vec<FailedAttempt>,
     /// Set to *register* the group in the session: every message that the consumer holds, with its
     /// cost, in ascending order. `acked` then has every ack that may not be committed.
@@ -156,6 +157,7 @@ pub struct GroupDelivery {
     pub group: u32,
     /// Whether the message may already have been delivered to a member.
     pub is_redelivery: bool,
+    /// For a logged group, 1 if the consumer is to drop the message in case it is too large.
     pub failed_attempts: u32,
 }
 

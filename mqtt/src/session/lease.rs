@@ -55,6 +55,8 @@ pub struct DeliveryLease {
     /// A member rejected the message only because its queue was full, so a retry may succeed. The
     /// broker then does not give up on the message, even if it is too large for another member.
     hit_full_queue: AtomicBool,
+    /// No other node will try the message if it is too large for the members on this one.
+    is_last_attempt: AtomicBool,
     ledger: Arc<AckLedger>,
 }
 
@@ -101,6 +103,7 @@ impl AckLedger {
             is_acked: AtomicBool::new(false),
             is_waiting_job: AtomicBool::new(false),
             hit_full_queue: AtomicBool::new(false),
+            is_last_attempt: AtomicBool::new(false),
             ledger: Arc::clone(self),
         })
     }
@@ -155,6 +158,14 @@ impl DeliveryLease {
 
     pub fn hit_full_queue(&self) -> bool {
         self.hit_full_queue.load(Ordering::Relaxed)
+    }
+
+    pub fn mark_last_attempt(&self) {
+        self.is_last_attempt.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_last_attempt(&self) -> bool {
+        self.is_last_attempt.load(Ordering::Relaxed)
     }
 
     /// Only the first reason is kept.

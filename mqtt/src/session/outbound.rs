@@ -202,6 +202,10 @@ impl Outbound {
             }
         };
         if !can_send_now {
+            // Another member of the group can be tried only while the message is not queued.
+            if delivery.source.group().is_some() && !sender.fits(delivery) {
+                return (DeliveryOutcome::Dropped(DropReason::TooLarge), 0);
+            }
             return self.enqueue(delivery, sender.now, limits);
         }
         let packet_id = self.assign_packet_id(delivery.qos, log_position, sender.id_range);

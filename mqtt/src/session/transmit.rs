@@ -46,6 +46,37 @@ impl<O: Outbox> SendContext<'_, O> {
             && self.outbox.has_room()
     }
 
+    /// Whether the PUBLISH would be within the client's Maximum Packet Size.
+    pub(super) fn fits(&self, delivery: &Delivery<'_>) -> bool {
+        let packet_id = (delivery.qos != QoS::AtMostOnce).then_some(PacketId::FIRST);
+        let topic = delivery_topic(delivery);
+        let head = self.head(delivery, &topic, packet_id);
+        self.negotiated.fits_publish(&head)
+    }
+
+    #[inline]
+    fn head<'h>(
+        &self,
+        delivery: &Delivery<'h>,
+        topic: &'h str,
+        packet_id: Option<PacketId>,
+    ) -> PublishHead<'h> {
+        let message = delivery.message;
+        PublishHead {
+            version: self.negotiated.version,
+            duplicate: delivery.is_redelivery,
+            qos: delivery.qos,
+            retain: delivery.retain,
+            topic,
+            packet_id,
+            topic_alias: None,
+            expiry_s: remaining_expiry_s(message.meta.expires, self.now),
+            subscription_ids: delivery.subscription_ids,
+            properties: message.properties,
+            payload_bytes: message.payload.len(),
+        }
+    }
+
     /// Writes one PUBLISH to the outbox, or returns why it was dropped.
     ///
     /// Two kinds of repeat get the DUP flag. `resumes_exchange` means that the message continues
@@ -66,23 +97,9 @@ impl<O: Outbox> SendContext<'_, O> {
         if expires <= self.now && !resumes_exchange {
             return Err(DropReason::Expired);
         }
-        let topic = match delivery.source.lease() {
-            Some(lease) => lease.delivery_topic(message.topic),
-            None => Cow::Borrowed(tenant::plain(message.topic)),
-        };
-        let mut head = PublishHead {
-            version: negotiated.version,
-            duplicate: resumes_exchange || delivery.is_redelivery,
-            qos: delivery.qos,
-            retain: delivery.retain,
-            topic: &topic,
-            packet_id,
-            topic_alias: None,
-            expiry_s: remaining_expiry_s(expires, self.now),
-            subscription_ids: delivery.subscription_ids,
-            properties: message.properties,
-            payload_bytes: message.payload.len(),
-        };
+        let topic = delivery_topic(delivery);
+        let mut head = self.head(delivery, &topic, packet_id);
+        head.duplicate |= resumes_exchange;
         if !negotiated.fits_publish(&head) {
             return Err(DropReason::TooLarge);
         }
@@ -93,6 +110,15 @@ impl<O: Outbox> SendContext<'_, O> {
         }
         self.outbox.send_message(&head, message);
         Ok(())
+    }
+}
+
+#[inline]
+fn delivery_topic<'a>(delivery: &Delivery<'a>) -> Cow<'a, str> {
+    let topic = delivery.message.topic;
+    match delivery.source.lease() {
+        Some(lease) => lease.delivery_topic(topic),
+        None => Cow::Borrowed(tenant::plain(topic)),
     }
 }
 

@@ -26,6 +26,7 @@ use quorate_model::message_log::{
     ConsumerReport, FailedAttempt, GroupFetch, GroupReport, Placement,
 };
 use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{AckLedger, DeliveryLease};
 use quorate_mqtt::time::MonotonicTime;
 
@@ -62,6 +63,8 @@ pub(crate) enum Settlement {
     Returned,
     /// Counts as an attempt. Only for an object.
     Failed(Failure),
+    /// Another node is to try the message. Only for a logged group.
+    TooLarge,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -325,6 +328,7 @@ impl GroupConsumer {
         if let Some(state) = self.groups.get_mut(group)
             && !mem::replace(&mut state.is_retired, true)
         {
+            state.connected_members = 0;
             // Registering again makes the dispatcher take back the messages that are in transit.
             state.registered_in = 0;
             state.mark_changed(group, &mut self.changed);
@@ -401,6 +405,8 @@ impl GroupConsumer {
         for outcome in self.ledger.take_outcomes() {
             let settlement = if outcome.is_acked {
                 Settlement::Acked
+            } else if outcome.rejection == Some(ReasonCode::PacketTooLarge) {
+                Settlement::TooLarge
             } else {
                 Settlement::Returned
             };
@@ -453,6 +459,15 @@ impl GroupConsumer {
                 state
                     .uncommitted_failures
                     .push((attempt, self.reports_sent + 1));
+                self.is_report_due = true;
+            }
+            // No checkpoint records this. If the report is lost, the message is tried here again.
+            Settlement::TooLarge => {
+                state.failed.push(FailedAttempt {
+                    offset,
+                    number: 1,
+                    failure: Failure::TooLarge,
+                });
                 self.is_report_due = true;
             }
         }

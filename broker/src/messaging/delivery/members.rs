@@ -35,6 +35,11 @@ pub(crate) fn set_connection(
     let mut shared_filters = entry.filters.shared().peekable();
     if shared_filters.peek().is_some() {
         let is_connected = connection.is_some();
+        let max_packet_bytes = entry.session.negotiated().max_packet_bytes;
+        shared
+            .router
+            .read()
+            .set_max_packet_bytes(addr, max_packet_bytes);
         shared.router.read().set_connected(addr, is_connected);
         for filter in shared_filters {
             shared.router.read().recount(addr, filter);

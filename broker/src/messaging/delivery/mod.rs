@@ -24,7 +24,9 @@ use copies::StoredCopies;
 use dispatch::DispatchBuffers;
 pub(crate) use members::{report_queue, set_connection};
 use quorate_model::retained::QoS;
+use quorate_model::tenant;
 use quorate_mqtt::message::MessageRef;
+use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{
     Delivery, DeliveryLease, DeliveryOutcome, DeliverySource, DropReason, GroupIdentity,
     GroupNumber, Input, LogPosition, Output, Redispatch,
@@ -358,6 +360,11 @@ impl DeliveryHandler<'_> {
             return self.deliver_leased(message, target, &lease);
         }
         let outcome = self.deliver_to_session(message, &mut target, None);
+        if outcome == DeliveryOutcome::Dropped(DropReason::TooLarge)
+            && self.try_larger_member(message, &target)
+        {
+            return;
+        }
         let is_reliable = message.meta.qos.min(target.qos) != QoS::AtMostOnce;
         if outcome == DeliveryOutcome::Dropped(DropReason::QueueFull) && is_reliable {
             let reason = RedispatchReason::QueueFull {
@@ -452,18 +459,23 @@ impl DeliveryHandler<'_> {
         let reason = RedispatchReason::LoggedMessageRefused {
             attempts: target.attempts + 1,
         };
-        if (is_full || outcome == DeliveryOutcome::Dropped(DropReason::TooLarge))
-            && self.try_other_member(message, &target, reason)
-        {
+        if is_full && self.try_other_member(message, &target, reason) {
             return;
         }
         // Whether to ack now, because no acknowledgement will come from the client.
         let is_finished = match outcome {
             DeliveryOutcome::Sent => message.meta.qos.min(target.qos) == QoS::AtMostOnce,
             DeliveryOutcome::Dropped(DropReason::Expired) => true,
-            // Give up on an oversized message, unless some member declined only because its queue
-            // was full.
-            DeliveryOutcome::Dropped(DropReason::TooLarge) => !lease.hit_full_queue(),
+            DeliveryOutcome::Dropped(DropReason::TooLarge) => {
+                // A member whose queue was full may accept the message later.
+                if self.try_larger_member(message, &target) || lease.hit_full_queue() {
+                    return;
+                }
+                if !lease.is_last_attempt() && self.leaders_reassign_oversized() {
+                    return lease.reject(ReasonCode::PacketTooLarge);
+                }
+                true
+            }
             // Without an ack, the message returns to the group and is delivered later.
             DeliveryOutcome::Dropped(
                 DropReason::QueueFull | DropReason::Offline | DropReason::NotAuthorized,
@@ -480,6 +492,29 @@ impl DeliveryHandler<'_> {
         self.count_dropped(target.session, outcome);
     }
 
+    /// A leader on 0.3 would ignore the report of a message that is too large for this node.
+    fn leaders_reassign_oversized(&self) -> bool {
+        let mut is_version_3 = false;
+        let control = &self.shared.control;
+        control.view(&mut |view| is_version_3 = view.cluster_version() < 4);
+        !is_version_3
+    }
+
+    /// Like [`Self::try_other_member`], for a message that is too large for `failed`. The exact
+    /// size of the packet depends on the member, so the next one may refuse it too.
+    #[cold]
+    fn try_larger_member(&mut self, message: &MessageRef<'_>, failed: &Target) -> bool {
+        let negotiated = self.sessions[failed.session].session.negotiated();
+        let above_limit = (negotiated.max_packet_bytes as usize).saturating_add(1);
+        let topic = tenant::plain(message.topic);
+        let content_bytes = topic.len() + message.properties.len() + message.payload.len();
+        let reason = RedispatchReason::TooLarge {
+            attempts: failed.attempts + 1,
+            min_packet_bytes: content_bytes.max(above_limit),
+        };
+        self.try_other_member(message, failed, reason)
+    }
+
     /// If `failed` is a group member, delivers to another member on this node instead. Returns
     /// whether one was found within the limit on attempts.
     pub(crate) fn try_other_member(
@@ -490,6 +525,9 @@ impl DeliveryHandler<'_> {
     ) -> bool {
         let max_attempts = match reason {
             RedispatchReason::QueueFull { .. } => 2 * MAX_MEMBER_ATTEMPTS,
+            // After the last attempt for a full queue, the message must still find a member that
+            // accepts its size.
+            RedispatchReason::TooLarge { .. } => 3 * MAX_MEMBER_ATTEMPTS,
             _ => MAX_MEMBER_ATTEMPTS,
         };
         let Some(group) = failed

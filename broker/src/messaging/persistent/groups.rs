@@ -291,6 +291,9 @@ impl GroupHandler<'_> {
                 lease.ack();
                 continue;
             };
+            if entry.failed_attempts > 0 {
+                lease.mark_last_attempt();
+            }
             let router = shared.router.read();
             // Without a connected member, dropping the lease returns the message.
             let Some(number) = router.connected_group(group) else {

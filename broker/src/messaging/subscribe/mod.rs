@@ -352,6 +352,8 @@ impl SubscribeHandler<'_> {
         }
         let mut router = self.shared.router.write();
         let outcome = router.subscribe(subscriber, handle.number, &filter);
+        let max_packet_bytes = self.sessions[session].session.negotiated().max_packet_bytes;
+        router.set_max_packet_bytes(self.turn.addr(session), max_packet_bytes);
         // A session that has unsent messages joins the group as a busy member.
         if self.sessions[session].busy_since.is_some() {
             router.set_busy(self.turn.addr(session), true);

@@ -56,6 +56,8 @@ pub(crate) fn restore_subscription(
     {
         add_route(&router, filter.clone(), None, turn);
     }
+    let max_packet_bytes = entry.session.negotiated().max_packet_bytes;
+    router.set_max_packet_bytes(turn.addr(session), max_packet_bytes);
     drop(router);
     entry.filters.insert(filter);
 }

@@ -67,6 +67,8 @@ pub(super) struct MemberState {
     load: AtomicU32,
     /// Whether a busy member has been sent all its messages.
     has_room: AtomicBool,
+    /// The Maximum Packet Size of the member's latest connection.
+    max_packet_bytes: AtomicU32,
 }
 
 /// How many connected members are compared when looking for the smallest load.
@@ -90,6 +92,10 @@ impl Member {
         !self.state.is_offline.load(Ordering::Relaxed)
     }
 
+    fn max_packet_bytes(&self) -> usize {
+        self.state.max_packet_bytes.load(Ordering::Relaxed) as usize
+    }
+
     fn is_counted(&self) -> bool {
         self.is_counted.load(Ordering::Relaxed)
     }
@@ -106,6 +112,10 @@ impl Member {
 impl MemberState {
     pub(super) fn set_has_room(&self, has_room: bool) {
         self.has_room.store(has_room, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_max_packet_bytes(&self, bytes: u32) {
+        self.max_packet_bytes.store(bytes, Ordering::Relaxed);
     }
 
     pub(super) fn set_connected(&self, is_connected: bool) {
@@ -131,8 +141,8 @@ pub(super) struct SelectionContext<'a> {
 }
 
 impl SelectionContext<'_> {
-    /// Returns whether a member has refused the message, because its queue is full or the message
-    /// is too large. Others may refuse it too, so all are tried in turn, whatever their load.
+    /// Returns whether a member has refused the message because its queue is full. Others may
+    /// refuse it too, so all are tried in turn, whatever their load.
     const fn was_refused(&self) -> bool {
         matches!(
             self.failed_member,
@@ -286,6 +296,15 @@ impl Group {
             self.next_index.store(next_index, Ordering::Relaxed);
         }
         Some(&self.members[index])
+    }
+
+    /// The next connected member after `failed` that accepts packets of `bytes`. The choice does
+    /// not affect that for later messages.
+    pub(super) fn next_accepting(&self, failed: SessionAddr, bytes: usize) -> Option<&Member> {
+        let start = self.index_of(failed).map_or(0, |index| index + 1);
+        let (earlier, later) = self.members.split_at(start);
+        let mut members = later.iter().chain(earlier);
+        members.find(|member| member.is_connected() && member.max_packet_bytes() >= bytes)
     }
 
     /// Returns the index, modulo the member count, at which the search for a member starts.

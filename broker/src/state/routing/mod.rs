@@ -316,6 +316,13 @@ impl Router {
         }
     }
 
+    /// Records a group member's Maximum Packet Size. Must follow `subscribe`, and each reconnect.
+    pub(crate) fn set_max_packet_bytes(&self, addr: SessionAddr, bytes: u32) {
+        if let Some(state) = self.members.get(&addr) {
+            state.set_max_packet_bytes(bytes);
+        }
+    }
+
     /// Must follow `set_connected` for each of the session's groups.
     pub(crate) fn recount(&self, addr: SessionAddr, filter: &TopicFilter) {
         if let Some(group) = self.group_by_filter(filter) {
@@ -683,7 +690,12 @@ impl Router {
         let allows_offline = matches!(reason, RedispatchReason::QueueFull { .. });
         let selection = self.selection_context(message, Some((failed_member, reason)));
         if let Some(group) = self.group_by_number(group)
-            && let Some(member) = group.choose(&selection)
+            && let Some(member) = match reason {
+                RedispatchReason::TooLarge {
+                    min_packet_bytes, ..
+                } => group.next_accepting(failed_member, min_packet_bytes),
+                _ => group.choose(&selection),
+            }
             && member.subscriber.addr != failed_member
             && (allows_offline || member.is_connected())
         {

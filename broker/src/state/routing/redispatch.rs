@@ -10,10 +10,16 @@ pub(crate) enum RedispatchReason {
     /// A direct message did not fit into the member's queue. Any other member may take it, even an
     /// offline one, because the message would otherwise be dropped.
     QueueFull { attempts: u8 },
-    /// A message from the log did not fit into the member's queue, or was too large for its client.
-    /// Only a connected member may take it instead. The log keeps the message and offers it again
-    /// later, so there is no need to queue it for an offline member.
+    /// A message from the log did not fit into the member's queue. Only a connected member may take
+    /// it instead. The log keeps the message and offers it again later, so there is no need to
+    /// queue it for an offline member.
     LoggedMessageRefused { attempts: u8 },
+    /// The message was too large for the member's client. Only a connected member whose Maximum
+    /// Packet Size is at least `min_packet_bytes` may take it instead.
+    TooLarge {
+        attempts: u8,
+        min_packet_bytes: usize,
+    },
 }
 
 impl RedispatchReason {
@@ -21,7 +27,8 @@ impl RedispatchReason {
         match self {
             Self::Disconnected { attempts }
             | Self::QueueFull { attempts }
-            | Self::LoggedMessageRefused { attempts } => attempts,
+            | Self::LoggedMessageRefused { attempts }
+            | Self::TooLarge { attempts, .. } => attempts,
         }
     }
 }

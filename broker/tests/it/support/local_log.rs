@@ -56,6 +56,8 @@ struct Group {
     acked: BTreeSet<Offset>,
     /// The assigned messages and their cost.
     held: BTreeMap<Offset, u64>,
+    /// The messages that the only consumer has reported as too large.
+    oversized: BTreeSet<Offset>,
 }
 
 struct StoredMessage {
@@ -180,6 +182,10 @@ impl LocalLog {
             for offset in entry.acked.iter().chain(&entry.returned) {
                 group.held.remove(offset);
             }
+            for attempt in &entry.failed {
+                group.held.remove(&attempt.offset);
+                group.oversized.insert(attempt.offset);
+            }
             if let Some(held) = &entry.held {
                 group.held = held.iter().copied().collect();
             }
@@ -285,7 +291,7 @@ impl State {
                         offset,
                         group: index,
                         is_redelivery: false,
-                        failed_attempts: 0,
+                        failed_attempts: u32::from(group.oversized.contains(&offset)),
                     });
                 }
             }

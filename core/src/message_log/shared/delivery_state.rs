@@ -3,7 +3,7 @@
 //! ```text
 //! not scanned ── offer ──> queued ── assign ──> in flight ── consumer acks ──> done
 //!                             ^                     |
-//!                             `─────────────────────' returned, overdue, or its node is down
+//!                             `─────────────────────' returned, refused, overdue, or node down
 //! ```
 //!
 //! A new leader rebuilds this state from the consumers' registrations. Only the group's `progress`
@@ -53,6 +53,8 @@ pub(super) struct GroupDeliveryState {
     turns: Turns,
     /// Disjoint from `queue`. Changed only by `hold` and `release`; each holder is registered.
     in_flight: BTreeMap<Offset, InFlight>,
+    /// Those of `queue` and `in_flight` that a consumer has refused. Empty for an object.
+    oversized: BTreeMap<Offset, Oversized>,
     /// Acknowledged messages at or after `next`, which the scan must skip.
     acked: BTreeSet<Offset>,
     /// The group's stored cursor. Retention can move it past `next` and past messages in flight.
@@ -102,7 +104,20 @@ struct InFlight {
     ready: Ready,
 }
 
+/// A message that exceeds the Maximum Packet Size of all the connected members of some consumers.
+enum Oversized {
+    /// It waits for a consumer other than these.
+    RefusedBy(Vec<ConsumerId>),
+    /// Any consumer may take it, and drops it if it is too large.
+    LastAttempt,
+}
+
 impl Registration {
+    /// Members that are behind with their acks are reported as none, but they hold messages.
+    const fn may_have_connected_members(&self) -> bool {
+        self.members > 0 || self.limit > 0 || self.held_messages > 0
+    }
+
     fn is_current(&self, consumers: &Consumers) -> bool {
         let consumer = consumers.get(&self.consumer);
         consumer.is_some_and(|consumer| consumer.is_in_session(self.session))
@@ -149,6 +164,7 @@ impl GroupDeliveryState {
             queue: BTreeMap::new(),
             turns: Turns::default(),
             in_flight: BTreeMap::new(),
+            oversized: BTreeMap::new(),
             acked: BTreeSet::new(),
             committed,
             progress,
@@ -228,6 +244,7 @@ impl GroupDeliveryState {
         for offset in report.acked.iter().filter(|offset| **offset < log_end) {
             self.release(*offset);
             self.queue.remove(offset);
+            self.oversized.remove(offset);
             if *offset >= self.next {
                 self.acked.insert(*offset);
             }
@@ -241,7 +258,8 @@ impl GroupDeliveryState {
         {
             let offset = attempt.offset;
             let Progress::Schedule(schedule) = &mut self.progress else {
-                break;
+                self.on_too_large(consumer, offset);
+                continue;
             };
             if schedule.on_failed(attempt.clone(), self.next, now) {
                 self.release(offset);
@@ -273,6 +291,56 @@ impl GroupDeliveryState {
         let entry = self.in_flight.get(&offset);
         if entry.is_some_and(|entry| entry.holder == consumer && entry.is_sent) {
             self.requeue(offset);
+        }
+    }
+
+    /// No member has been sent the message, so it does not become a redelivery.
+    fn on_too_large(&mut self, consumer: ConsumerId, offset: Offset) {
+        let entry = self.in_flight.get(&offset);
+        let Some(entry) = entry.filter(|entry| entry.holder == consumer && entry.is_sent) else {
+            return;
+        };
+        let ready = Ready {
+            preference: Preference::Any,
+            ..entry.ready
+        };
+        self.release(offset);
+        self.queue.insert(offset, ready);
+        let oversized = self.oversized.entry(offset);
+        let oversized = oversized.or_insert(Oversized::RefusedBy(Vec::new()));
+        if let Oversized::RefusedBy(refusers) = oversized
+            && !refusers.contains(&consumer)
+        {
+            refusers.push(consumer);
+        }
+    }
+
+    pub(super) fn has_oversized(&self) -> bool {
+        !self.oversized.is_empty()
+    }
+
+    /// Ends the wait of the oversized messages that no further consumer could deliver. Every node
+    /// with members must have registered.
+    pub(super) fn start_last_attempts(&mut self) {
+        for oversized in self.oversized.values_mut() {
+            let Oversized::RefusedBy(refusers) = &*oversized else {
+                continue;
+            };
+            let has_candidate = self.registrations.iter().any(|entry| {
+                entry.may_have_connected_members() && !refusers.contains(&entry.consumer)
+            });
+            if !has_candidate {
+                *oversized = Oversized::LastAttempt;
+            }
+        }
+    }
+
+    /// See `GroupDelivery::failed_attempts`.
+    pub(super) fn failed_attempts(&self, offset: Offset) -> u32 {
+        match self.oversized.get(&offset) {
+            Some(Oversized::LastAttempt) => 1,
+            Some(Oversized::RefusedBy(_)) => 0,
+            None => self.progress.failed_attempts(offset),
         }
     }
 
@@ -459,8 +527,11 @@ impl GroupDeliveryState {
                 preference,
             };
             // A message stays queued only while its node has no room, so a keyed message that
-            // passes the queue overtakes none with the same key.
-            let may_pass = self.queue.is_empty() || matches!(preference, Preference::Key(_));
+            // passes the queue overtakes none with the same key. An oversized message stays queued
+            // although some consumers have room.
+            let may_pass = self.queue.is_empty()
+                || matches!(preference, Preference::Key(_))
+                || self.has_oversized();
             let is_assigned =
                 may_pass && !self.progress.is_full() && self.assign(offset, ready, consumers);
             if !is_assigned {
@@ -699,7 +770,17 @@ impl GroupDeliveryState {
     }
 
     fn assign(&mut self, offset: Offset, ready: Ready, consumers: &mut Consumers) -> bool {
-        let Some(index) = self.choose(ready.preference, consumers) else {
+        let id = self.id;
+        let index = match self.oversized.get(&offset) {
+            Some(Oversized::RefusedBy(refusers)) => {
+                let mut entries = self.registrations.iter_mut();
+                entries.position(|entry| {
+                    !refusers.contains(&entry.consumer) && entry.has_room(id, consumers)
+                })
+            }
+            Some(Oversized::LastAttempt) | None => self.choose(ready.preference, consumers),
+        };
+        let Some(index) = index else {
             return false;
         };
         let holder = self.registrations[index].consumer;
@@ -787,6 +868,7 @@ impl GroupDeliveryState {
     /// Forgets the queued messages that retention has moved the stored cursor past.
     pub(super) fn forget_dropped(&mut self) {
         self.queue = self.queue.split_off(&self.committed);
+        self.oversized = self.oversized.split_off(&self.committed);
     }
 
     /// Takes back the oldest messages if they have held the cursor back for too long.
@@ -796,6 +878,9 @@ impl GroupDeliveryState {
             && let Some(before) = cursor.take_overdue(oldest, self.next, now)
         {
             self.requeue_if(|offset, _| offset < before);
+            for (_, oversized) in self.oversized.range_mut(..before) {
+                *oversized = Oversized::LastAttempt;
+            }
         }
     }
 

@@ -262,6 +262,7 @@ impl Dispatcher {
                     source.entry_time(),
                 );
                 group.is_recovering = group.is_recovering && !have_all_registered(source, group);
+                review_oversized(source, group);
             });
         }
         Ok(())
@@ -475,7 +476,7 @@ impl Dispatcher {
                     offset,
                     group: index,
                     is_redelivery,
-                    failed_attempts: group.progress.failed_attempts(offset),
+                    failed_attempts: group.failed_attempts(offset),
                 });
             }
         }
@@ -719,6 +720,7 @@ impl Dispatcher {
             group.forget_dropped();
             group.is_recovering =
                 group.is_recovering && may_recover && !have_all_registered(source, group);
+            review_oversized(source, group);
             lag = group.ack_cursor().get().saturating_sub(stored.get());
         });
         // In a closed shard, the group's later messages wait for its cursor.
@@ -855,6 +857,12 @@ fn have_all_registered(source: &impl Source, group: &GroupDeliveryState) -> bool
     let has_registered = |node| group.consumers().any(|id| id.origin.node == node);
     let nodes = source.nodes_with_members(&group.filter);
     nodes.into_iter().all(has_registered)
+}
+
+fn review_oversized(source: &impl Source, group: &mut GroupDeliveryState) {
+    if group.has_oversized() && have_all_registered(source, group) {
+        group.start_last_attempts();
+    }
 }
 
 /// Returns `false` if the shard could not be read any further for now.
