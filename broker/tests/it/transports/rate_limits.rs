@@ -12,8 +12,8 @@ use quorate_mqtt::version::Version;
 
 use crate::support::users::{Users, connect_as, mosquitto_hash};
 use crate::support::{
-    Client, Connector, TestBroker, TestCa, connect_client, encode_packet, message, open_client,
-    tcp_listener, wait_until,
+    Client, Connector, TestBroker, TestCa, connect_client, encode_packet, last_will, message,
+    open_client, tcp_listener, wait_until,
 };
 
 /// Runs one client per transport, in parallel. Each publishes a burst of `messages` to a topic to
@@ -122,6 +122,26 @@ fn aliased_topic_counts_towards_the_byte_rate() {
     client.expect_nothing_pending();
     let elapsed = start.elapsed();
     assert!(elapsed >= Duration::from_millis(900), "{elapsed:?}");
+}
+
+#[test]
+fn rate_limit_does_not_hide_a_disconnect_from_a_takeover() {
+    let mut limited = tcp_listener();
+    limited.common.max_bytes_rate = Some(ByteSize::new(1_000));
+    let broker = TestBroker::with_listeners(vec![limited]);
+    let mut watcher = broker.watcher("status");
+    let connect = Connect {
+        will: Some(last_will("status", QoS::AtMostOnce, b"offline")),
+        ..Connect::new(Version::V5, "device")
+    };
+    let mut first = broker.connect(&connect);
+    first.send_publish(&message("data", QoS::AtMostOnce, &[0; 20_000]));
+    first.send_disconnect();
+
+    // This message would wait for the will.
+    let mut second = broker.connect(&connect);
+    second.send_publish(&message("status", QoS::AtMostOnce, b"online"));
+    watcher.expect_message("status", b"online");
 }
 
 #[test]
