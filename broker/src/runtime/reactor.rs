@@ -1774,7 +1774,10 @@ impl Reactor {
             if self.connections.is_close_deferred(previous) {
                 self.flush_packet_queue(previous);
             }
-            self.look_for_disconnect(previous);
+            // The search overdraws a rate limit, which another user must not be able to cause.
+            if self.claim_handler().may_take_over(key) {
+                self.look_for_disconnect(previous);
+            }
         }
         self.claim_handler().claim(key);
     }

@@ -277,7 +277,7 @@ impl Layers {
         }
     }
 
-    /// Whether aliased topics have exceeded the byte rate limit, so that no packet may be handled.
+    /// Whether the byte rate limit has been exceeded, so that no packet may be handled.
     pub fn is_overdrawn(&self) -> bool {
         self.rate_limiter
             .as_ref()

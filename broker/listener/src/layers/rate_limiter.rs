@@ -69,13 +69,11 @@ impl RateLimiter {
         })
     }
 
-    /// Counts `count` bytes that were read against the byte rate limit.
-    ///
-    /// # Panics
-    /// If `count` exceeds what `read_budget` allowed.
+    /// Counts `count` bytes that were read against the byte rate limit. More than `read_budget`
+    /// allowed overdraw it.
     pub(super) fn charge_bytes(&mut self, count: usize) {
         if let Some(byte_bucket) = &mut self.byte_bucket {
-            byte_bucket.take(count as u64);
+            byte_bucket.overdraw(count as u64);
         }
     }
 

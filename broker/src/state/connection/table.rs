@@ -170,6 +170,14 @@ impl<'a> Received<'a> {
     }
 }
 
+/// How a read treats the listener's rate limits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RateLimit {
+    Obey,
+    /// The connection's packets wait until the bytes have been paid for.
+    Overdraw,
+}
+
 /// The number of dirty connections before a fan-out.
 #[derive(Clone, Copy)]
 pub(crate) struct FanOutStart(usize);
@@ -691,10 +699,10 @@ impl Connections {
         // never be sent, and its remaining input is bounded by the receive buffer.
         let waits_for_output = !connection.has_capacity() && !connection.has_failed;
         if !connection.is_input_blocked() && !waits_for_output {
-            return self.read_socket(key, buffers, turn);
+            return self.read_socket(key, buffers, RateLimit::Obey, turn);
         }
         if connection.may_have_unread_close()
-            && let Some(received) = self.read_socket(key, buffers, turn)
+            && let Some(received) = self.read_socket(key, buffers, RateLimit::Obey, turn)
         {
             self.keep_remainder(key, received, 0);
         }
@@ -706,8 +714,8 @@ impl Connections {
         None
     }
 
-    /// Reads a connected client's socket regardless of backpressure, and returns its unhandled
-    /// input. That input stays buffered until the connection's pause ends.
+    /// Reads a connected client's socket regardless of backpressure and rate limits, and returns
+    /// its unhandled input. That input stays buffered until the connection's pause ends.
     pub(crate) fn read_ahead(&mut self, key: ConnectionKey, turn: &mut Turn) -> &[u8] {
         // Reading the end of the stream would close the connection ahead of its buffered input.
         let may_read = |connection: &Connection| {
@@ -723,7 +731,7 @@ impl Connections {
             }
             self.pause(key, PauseReason::Yielded);
             let mut buffers = self.take_read_buffers();
-            if let Some(received) = self.read_socket(key, &mut buffers, turn) {
+            if let Some(received) = self.read_socket(key, &mut buffers, RateLimit::Overdraw, turn) {
                 self.keep_remainder(key, received, 0);
             }
             self.recycle_read_buffers(buffers);
@@ -747,6 +755,7 @@ impl Connections {
         &mut self,
         key: ConnectionKey,
         buffers: &'a mut ReadBuffers,
+        rate_limit: RateLimit,
         turn: &mut Turn,
     ) -> Option<Received<'a>> {
         let ReadBuffers { raw, plaintext } = buffers;
@@ -755,6 +764,11 @@ impl Connections {
         let remainder_len = connection.input.len();
         let (start, mut end) = match &mut connection.layers {
             None if remainder_len <= SMALL_REMAINDER_BYTES => (remainder_len, READ_BUFFER_BYTES),
+            Some(layers)
+                if rate_limit == RateLimit::Overdraw && layers.close_reason().is_none() =>
+            {
+                (0, READ_BUFFER_BYTES)
+            }
             // A closing connection's input is discarded, so the rate limit does not apply.
             Some(layers) if !is_closing => {
                 (0, layers.read_budget(turn.now()).min(READ_BUFFER_BYTES))
