@@ -1,6 +1,7 @@
 //! Tests that a will precedes whatever its client publishes after reconnecting to the same node.
 
 use std::num::NonZeroU16;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_model::retained::QoS;
@@ -9,7 +10,7 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    Client, TestBroker, encode_all, last_will, message, persistent_connect, wait_until,
+    Client, TestBroker, encode_all, last_will, message, persistent_connect, tenants, wait_until,
 };
 
 #[test]
@@ -193,6 +194,31 @@ fn reconnect_does_not_drop_a_publish_that_waits_for_the_will() {
     broker.control_plane.resume_commits();
     watcher.expect_message("status", b"online");
     watcher.expect_message("status", b"again");
+}
+
+#[test]
+fn drain_does_not_drop_a_publish_that_waits_for_the_will() {
+    let (mut broker, mut watcher) = broker_with_watcher();
+    let mut second = publish_behind_will(&broker, QoS::AtMostOnce, true);
+    watcher.expect_message("status", b"offline");
+    let cluster = Arc::clone(&broker.control_plane);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            watcher.expect_disconnect(ReasonCode::ServerShuttingDown);
+            cluster.resume_commits();
+            second.expect_disconnect(ReasonCode::ServerShuttingDown);
+            drop((watcher, second));
+        });
+        broker.drain();
+    });
+    let topic = tenants::topic("status");
+    let online: &[u8] = b"online";
+    wait_until(|| {
+        cluster.read(|state| {
+            let retained = state.view().retained(&topic);
+            retained.is_some_and(|retained| retained.message.payload == online)
+        })
+    });
 }
 
 #[test]
