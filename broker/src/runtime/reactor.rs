@@ -91,6 +91,8 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a reactor without connections waits for the other conditions in `is_finished`, counted
 /// from when all reactors have drained.
 const MAX_DRAIN_WAIT_MS: u64 = 1_000;
+/// How long a drain keeps a connection whose packets wait for the will of its predecessor.
+const MAX_DRAIN_WILL_WAIT_MS: u64 = 1_000;
 /// Bounds the search of a client's old connection for a DISCONNECT, in reads of about 64 KiB.
 const MAX_READS_BEFORE_TAKEOVER: usize = 16;
 /// The connections and sessions that one turn wakes after a change of the lease, in about 1 ms.
@@ -136,6 +138,9 @@ pub(crate) struct Reactor {
     wake_ups: Sweep,
     /// The connections that a drain or a redirection has yet to end.
     departures: VecDeque<ConnectionKey>,
+    /// Those that a drain has set aside because their packets wait for a will.
+    held_departures: Vec<ConnectionKey>,
+    drain_started_at: MonotonicTime,
     shedder: Shedder,
     /// The latest period of the lease that the mailbox has announced.
     lease_period: LeasePeriod,
@@ -207,6 +212,8 @@ impl Reactor {
             certificate_sweep: Sweep::default(),
             wake_ups: Sweep::default(),
             departures: VecDeque::new(),
+            held_departures: Vec::new(),
+            drain_started_at: MonotonicTime::NEVER,
             shedder: Shedder::default(),
             lease_period: LeasePeriod::default(),
             reading: None,
@@ -2066,6 +2073,7 @@ impl Reactor {
     /// Starts shutdown: stops accepting connections, and has all clients disconnected.
     fn drain(&mut self) {
         self.turn.start_draining();
+        self.drain_started_at = self.drain_started_at.min(self.turn.now());
         self.queue_handler().review_delayed();
         self.acceptor.close();
         let is_open = |connection: &Connection| !connection.is_closing();
@@ -2077,11 +2085,7 @@ impl Reactor {
         if self.departures.is_empty() && !is_draining {
             return;
         }
-        let count = self
-            .departures
-            .len()
-            .min(self.shared.config.slices.departures.get());
-        let keys: Vec<ConnectionKey> = self.departures.drain(..count).collect();
+        let keys = self.next_departures(is_draining);
         let sessions = keys.iter().filter_map(|key| self.connections.session(*key));
         let sessions = sessions
             .map(|session| self.sessions.handle(session))
@@ -2100,11 +2104,29 @@ impl Reactor {
                 self.connections.remove(key);
             }
         }
-        if self.departures.is_empty() {
+        if self.departures.is_empty() && self.held_departures.is_empty() {
             self.turn.set_vacated();
             self.publish_handler().confirm_delivered_wills();
             self.run_effects();
         }
+    }
+
+    /// The connections to end in this turn. Ending one that waits for a will would drop its queued
+    /// publishes. No will is removed without a lease.
+    fn next_departures(&mut self, is_draining: bool) -> Vec<ConnectionKey> {
+        let may_hold = is_draining
+            && !self.turn.is_fenced()
+            && self.drain_started_at.millis_until(self.turn.now()) < MAX_DRAIN_WILL_WAIT_MS;
+        let connections = &self.connections;
+        let must_hold = |key: ConnectionKey| may_hold && connections.is_queued_behind_will(key);
+        let released = self.held_departures.extract_if(.., |key| !must_hold(*key));
+        self.departures.extend(released);
+        let slice = self.shared.config.slices.departures.get();
+        let count = self.departures.len().min(slice);
+        let mut keys: Vec<ConnectionKey> = self.departures.drain(..count).collect();
+        self.held_departures
+            .extend(keys.extract_if(.., |key| must_hold(*key)));
+        keys
     }
 
     // Each handler borrows its own component and those of the lower layers that it calls.
