@@ -718,6 +718,32 @@ fn queued_messages_are_withheld_and_survive_an_unloaded_session() {
 }
 
 #[test]
+fn backlog_is_withheld_from_a_new_user_without_the_right() {
+    let cluster = Cluster::with_log();
+    cluster.add_user("ann", false);
+    cluster.add_user("bob", false);
+    let topic = RuleTopic::filter("secret").unwrap();
+    let rule = Rule {
+        user: NameMatcher::exact("bob").unwrap(),
+        ..Rule::new(Permission::Deny, Action::Subscribe, topic)
+    };
+    let denial = cluster.add_rule(rule, 0);
+    let connect = |user| as_user(user, persistent_connect(V5, "client"));
+    cluster.subscribe_offline(&connect("ann"), "#", AtLeastOnce);
+    cluster.control_plane.wait_for_offline_session("client");
+    send_all(&mut cluster.log_in("ann"), &["secret", "open"]);
+    cluster.control_plane.commit(Command::TransferSession {
+        client: tenants::client_id("client"),
+        user: tenants::user("bob"),
+    });
+    wait_until(|| cluster.metrics().sessions.load(Ordering::Relaxed) == 0);
+    let mut client = cluster.expect_session(&connect("bob"), true);
+    expect_all(&mut client, &["open"]);
+    cluster.remove_rule(denial);
+    expect_all(&mut client, &["secret"]);
+}
+
+#[test]
 fn group_keeps_its_backlog_while_its_only_member_lacks_the_right() {
     let cluster = Cluster::with_log();
     let connect = persistent_connect(V5, "client");

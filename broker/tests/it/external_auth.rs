@@ -21,8 +21,8 @@ use socket2::{Domain, Socket, Type};
 
 use crate::support::users::{Users, connect_as};
 use crate::support::{
-    Client, TEST_TIMEOUT, TestBroker, TestCa, connect, encode_packet, message, server_config,
-    stream_listener, wait_until, wrap_tls,
+    Client, TEST_TIMEOUT, TestBroker, TestCa, connect, encode_packet, message, persistent_connect,
+    server_config, stream_listener, wait_until, wrap_tls,
 };
 
 const SECRET: &str = "a secret of more than thirty-two bytes";
@@ -198,6 +198,42 @@ fn token_names_the_client_and_carries_its_rules() {
         broker.expect_refusal(&guest("new", wrong), ReasonCode::BadUserNameOrPassword);
     }
     broker.connect(&connect_as(Version::V5, "stored", "alice", "pencil"));
+}
+
+#[test]
+fn backlog_is_withheld_from_a_narrower_token() {
+    let wide = hs256(SECRET, r#"{"sub":"carol","acl":{"all":["a","b"]}}"#);
+    let narrow = hs256(SECRET, r#"{"sub":"carol","acl":{"all":["a"]}}"#);
+    let [with_wide, with_narrow] = [&wide, &narrow].map(|token| Connect {
+        user_name: Some("guest"),
+        password: Some(token.as_bytes()),
+        ..persistent_connect(Version::V5, "id")
+    });
+    for max_offline_sessions in [0, 10] {
+        let broker = TestBroker::with_config(|config| {
+            config.auth_jwt.secret = Some(Secret::new(SECRET));
+            config.auth_jwt.require_exp = false;
+            config.mqtt.max_offline_sessions = max_offline_sessions;
+        });
+        broker.control_plane.enable_message_log();
+        let mut publisher = broker.connect(&guest("publisher", &wide));
+        broker.subscribe_offline(&with_wide, "#", QoS::AtLeastOnce);
+        // The second message was stored when the session had already lost its right.
+        for payload in ["owed", "not owed"] {
+            broker.control_plane.wait_for_offline_session("id");
+            publisher.publish(&message("b", QoS::AtLeastOnce, payload.as_bytes()));
+            publisher.publish(&message("a", QoS::AtLeastOnce, b"open"));
+            let mut client = broker.expect_session(&with_narrow, true);
+            client.expect_and_ack("a", b"open");
+            client.expect_nothing_pending();
+            client.disconnect();
+        }
+        broker.control_plane.wait_for_offline_session("id");
+        publisher.publish(&message("a", QoS::AtLeastOnce, b"last"));
+        let mut client = broker.expect_session(&with_wide, true);
+        client.expect_and_ack("b", b"owed");
+        client.expect_and_ack("a", b"last");
+    }
 }
 
 #[test]
