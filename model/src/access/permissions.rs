@@ -159,22 +159,62 @@ impl Policy {
             .principal
             .is_some_and(|principal| self.is_superuser(principal));
         let tenant = client.tenant();
-        let mut lists = [None, None, None];
-        if self.counts(tenant).rules > 0 {
-            let user = client.user().map(|user| Scope::User(user.into()));
-            let scopes = [
-                user,
-                Some(Scope::Client(plain(client.id).into())),
-                Some(Scope::Everyone),
-            ];
-            lists = scopes.map(|scope| Some(narrowed(self.rules_in(tenant, scope?)?, client)));
-        }
+        let lists = self.lists_for(client);
         Permissions {
-            lists,
+            lists: lists.map(|list| Some(narrowed(list?, client))),
             protected_groups: self.protected_groups(tenant).cloned(),
             is_superuser,
             denies_by_default: self.settings_of(tenant).denies_by_default
                 || grant.is_some_and(|grant| grant.rules.is_some()),
+        }
+    }
+
+    /// The rules for the user, for the client ID and for everyone.
+    fn lists_for(&self, client: Client<'_>) -> [Option<&RuleList>; 3] {
+        let tenant = client.tenant();
+        if self.counts(tenant).rules == 0 {
+            return [None; 3];
+        }
+        let scopes = [
+            client.user().map(|user| Scope::User(user.into())),
+            Some(Scope::Client(plain(client.id).into())),
+            Some(Scope::Everyone),
+        ];
+        scopes.map(|scope| self.rules_in(tenant, scope?))
+    }
+
+    /// A stable hash of what decides on the client's deliveries, other than its names: its grant,
+    /// whether it is a superuser, and which rules match its address. It is 0 if none of that does.
+    pub fn login_fingerprint(&self, client: Client<'_>) -> u64 {
+        let grant = client.principal.and_then(Principal::grant);
+        let has_rules = grant.is_some_and(|grant| grant.rules.is_some());
+        let is_superuser = client
+            .principal
+            .is_some_and(|principal| self.is_superuser(principal));
+        let mut hasher = RowHasher::new(0);
+        hasher.write_bytes(&[u8::from(has_rules), u8::from(is_superuser)]);
+        for rule in client.grant_rules() {
+            if rule.decides_deliveries() {
+                rule.hash(&mut hasher);
+            }
+        }
+        let mut depends_on_address = false;
+        let lists = self.lists_for(client).into_iter().flatten();
+        for stored in lists.flat_map(|list| list.iter()) {
+            let rule = &stored.rule;
+            if let Some(cidr) = rule.address
+                && rule.decides_deliveries()
+                && matches_names(rule, client)
+            {
+                depends_on_address = true;
+                rule.hash(&mut hasher);
+                hasher.write_u64(u64::from(cidr.contains(client.address)));
+            }
+        }
+        if has_rules || is_superuser || depends_on_address {
+            hasher.finish().get() as u64
+        } else {
+            0
         }
     }
 
@@ -502,11 +542,15 @@ fn narrowed(list: &RuleList, client: Client<'_>) -> RuleList {
 
 #[inline]
 fn concerns(rule: &Rule, client: Client<'_>) -> bool {
-    rule.user.matches(client.user())
-        && rule.client.matches(Some(plain(client.id)))
+    matches_names(rule, client)
         && rule
             .address
             .is_none_or(|cidr| cidr.contains(client.address))
+}
+
+#[inline]
+fn matches_names(rule: &Rule, client: Client<'_>) -> bool {
+    rule.user.matches(client.user()) && rule.client.matches(Some(plain(client.id)))
 }
 
 /// How `rule` relates to the topics of a request. `Disjoint` if any other condition fails.

@@ -291,6 +291,34 @@ fn address_condition_selects_a_range() {
 }
 
 #[test]
+fn login_fingerprint_changes_only_with_what_decides_deliveries() {
+    let policy = policy_of([Rule {
+        address: Some("10.0.0.0/8".parse().unwrap()),
+        client: exact("mobile"),
+        ..allow("t")
+    }]);
+    let fingerprint_at = |id, address: [u8; 4]| {
+        let mut client = client(None, id);
+        client.address = address.into();
+        policy.login_fingerprint(client)
+    };
+    let inside = fingerprint_at("mobile", [10, 0, 0, 1]);
+    assert_eq!(fingerprint_at("mobile", [10, 0, 0, 2]), inside);
+    assert_ne!(fingerprint_at("mobile", [11, 0, 0, 1]), inside);
+    assert_eq!(fingerprint_at("other", [10, 0, 0, 1]), 0);
+
+    let fingerprint_with = |rules| policy.login_fingerprint(client(Some(&with_token(rules)), "c"));
+    let publish = Rule {
+        action: Action::Publish,
+        ..allow("b")
+    };
+    let narrow = fingerprint_with(Some(vec![allow("a")]));
+    assert_eq!(fingerprint_with(Some(vec![allow("a"), publish])), narrow);
+    assert_ne!(fingerprint_with(Some(vec![allow("a"), allow("b")])), narrow);
+    assert_ne!(fingerprint_with(Some(Vec::new())), fingerprint_with(None));
+}
+
+#[test]
 fn action_qos_and_retain_conditions_select_requests() {
     let policy = policy_of([
         Rule {

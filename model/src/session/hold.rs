@@ -9,6 +9,37 @@ use crate::ids::{Offset, Revision};
 /// The size of all holds of one session, beyond which its owner adds none.
 pub const MAX_HOLD_BYTES: usize = 32 * 1024;
 
+/// What a session stores beside its checkpoint, from cluster version 4 on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Withholding {
+    pub holds: Vec<Hold>,
+    pub login: LoginRights,
+}
+
+/// Tells when a session may have lost a right without a change of the policy: by resuming with
+/// another grant, address or user.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct LoginRights {
+    /// The `Policy::login_fingerprint` of its latest connection.
+    pub fingerprint: u64,
+    /// When the fingerprint or the user last changed. A message with an earlier view revision was
+    /// stored under other rights. It never decreases.
+    pub since: Revision,
+}
+
+impl LoginRights {
+    /// The size charged to the session. The default is not stored.
+    pub(crate) fn bytes(self) -> usize {
+        if self == Self::default() { 0 } else { 16 }
+    }
+}
+
+impl Withholding {
+    pub(crate) fn bytes(&self) -> usize {
+        total_bytes(&self.holds) + self.login.bytes()
+    }
+}
+
 /// Withholds the session's messages on `topics` from offset `start` up to `end`.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Hold {

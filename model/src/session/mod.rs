@@ -38,7 +38,7 @@ use crate::retained::QoS;
 use crate::retained::replaced::RetainedId;
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
-use crate::session::hold::Hold;
+use crate::session::hold::{Hold, LoginRights};
 use crate::session::id_range::IdRange;
 pub use crate::session::reactor_cursor::ReactorCursor;
 use crate::session::reactor_cursor::ReactorId;
@@ -200,6 +200,7 @@ pub(crate) struct PersistentSession {
     pub follows: Option<ReactorId>,
     pub streams: Vec<StreamCursor>,
     pub holds: Vec<Hold>,
+    pub login: LoginRights,
     /// The range of the last claim.
     pub id_range: IdRange,
     /// The unreleased packet IDs of the client's retained QoS 2 messages, the oldest first.
@@ -354,7 +355,7 @@ impl PersistentSession {
         });
         let replay = self.replay.as_deref().map_or(0, ReplayCheckpoint::bytes);
         let streams = self.streams.len() * STREAM_CURSOR_BYTES;
-        let holds = hold::total_bytes(&self.holds);
+        let holds = hold::total_bytes(&self.holds) + self.login.bytes();
         let progress = self.cursors.bytes() + replay + streams + holds;
         Self::min_size(client) + user + progress + self.retained_ids.len() * PACKET_ID_BYTES
     }

@@ -33,7 +33,7 @@ use crate::object::{BirthBatch, CatalogCommand, Options};
 use crate::quota::Quotas;
 use crate::retained::{Message, RetainedOwner};
 use crate::session::client_id::ClientId;
-use crate::session::hold::Hold;
+use crate::session::hold::Withholding;
 use crate::session::publish_id::UnreleasedId;
 use crate::session::reader_id::ReaderId;
 use crate::session::will::{Will, WillId};
@@ -388,13 +388,13 @@ pub enum Command {
     RecordAlarms {
         periods: Vec<AlarmPeriod>,
     },
-    /// Like `CommitCursors`, for a session from which messages are withheld.
+    /// Like `CommitCursors`, for a session from which messages are withheld, or may have to be.
     CommitCursorsWithHolds {
         client: ClientId,
         #[rkyv(with = AsBox)]
         checkpoint: SessionCheckpoint,
         epoch: Epoch,
-        holds: Vec<Hold>,
+        withholding: Box<Withholding>,
     },
     /// Gives a persistent session to another principal, and has its client disconnected.
     TransferSession {

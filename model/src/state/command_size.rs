@@ -16,7 +16,7 @@ use crate::cluster::shard_map::ResizeStep;
 use crate::cluster::token::TOKEN_KEY_BYTES;
 use crate::object::NodeEvent;
 use crate::session::client_id::ClientId;
-use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest, hold};
+use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest};
 use crate::state::command::Command;
 use crate::tenant;
 
@@ -162,11 +162,12 @@ fn heap_bytes(command: &Command) -> usize {
         Command::CommitCursorsWithHolds {
             client,
             checkpoint,
-            holds,
+            withholding,
             ..
         } => {
             let checkpoint = size_of::<SessionCheckpoint>() + checkpoint.bytes();
-            client.as_str().len() + checkpoint + hold::total_bytes(holds)
+            let withholding = size_of_val(&**withholding) + withholding.bytes();
+            client.as_str().len() + checkpoint + withholding
         }
         Command::SuspendLease(suspension) => {
             size_of_val(&**suspension) + size_of_val(suspension.witnesses.as_slice())

@@ -15,7 +15,7 @@ use crate::limits::MAX_CORES;
 use crate::object::CatalogRejection;
 use crate::quota::Exceeded;
 use crate::session::SessionGrant;
-use crate::session::hold::Hold;
+use crate::session::hold::Withholding;
 use crate::session::id_range::IdRange;
 use crate::session::will::PreviousWill;
 use crate::state::change::Change;
@@ -93,7 +93,11 @@ pub enum Reply {
         id: RuleId,
     },
     /// Like `SessionClaimed`, for an existing session at cluster version 4.
-    SessionResumed(#[rkyv(with = AsBox)] SessionGrant, Vec<Hold>, IdRange),
+    SessionResumed(
+        #[rkyv(with = AsBox)] SessionGrant,
+        Box<Withholding>,
+        IdRange,
+    ),
 }
 
 impl Reply {

@@ -19,7 +19,6 @@ use crate::digest::RowHasher;
 use crate::ids::{Incarnation, NodeId, Revision, Sequence, TokenId};
 use crate::object::Options;
 use crate::session::group::LoggedGroup;
-use crate::session::hold;
 use crate::session::will::{TakenWill, Will, WillId};
 use crate::state::reply::{Rejection, Replies, Reply};
 use crate::table::Schema;
@@ -182,7 +181,7 @@ impl Schema for Requests {
         let payload_sizes = applied.replies.replies.iter().map(|reply| match reply {
             Reply::ClaimedWithPreviousWill { will, .. } => will.will.bytes(),
             Reply::SessionClaimed(grant) => grant.size(),
-            Reply::SessionResumed(grant, holds, _) => grant.size() + hold::total_bytes(holds),
+            Reply::SessionResumed(grant, withholding, _) => grant.size() + withholding.bytes(),
             _ => 0,
         });
         64 + 64 * applied.replies.replies.len() + payload_sizes.sum::<usize>()

@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_model::ids::{Epoch, Origin, Revision, TenantId};
 use quorate_model::session::client_id::ClientId;
-use quorate_model::session::hold::Hold;
+use quorate_model::session::hold::Withholding;
 use quorate_model::session::id_range::IdRange;
 use quorate_model::session::will::{PreviousWill, WillId};
 use quorate_model::session::{SessionGrant, SessionRequest};
@@ -79,7 +79,7 @@ struct ClaimGrant {
     previous_will: Option<PreviousWill>,
     /// Present if the session is persistent.
     session_grant: Option<SessionGrant>,
-    holds: Vec<Hold>,
+    withholding: Withholding,
     id_range: Option<IdRange>,
 }
 
@@ -402,14 +402,14 @@ impl ClaimHandler<'_> {
         self.waiting.admission.on_claim_answered(self.turn.now());
         // `None` if the client has disconnected or been refused since the claim was proposed.
         let pending = self.connections.take_pending_connect(key);
-        let mut holds = Vec::new();
+        let mut withholding = Withholding::default();
         let mut id_range = None;
         let (epoch, previous_will, session_grant) = match reply {
             Some(Reply::Claimed { epoch }) => (epoch, None, None),
             Some(Reply::ClaimedWithPreviousWill { epoch, will }) => (epoch, Some(will), None),
             Some(Reply::SessionClaimed(mut grant)) => (grant.epoch, grant.will.take(), Some(grant)),
             Some(Reply::SessionResumed(mut grant, stored, range)) => {
-                holds = stored;
+                withholding = *stored;
                 id_range = Some(range);
                 (grant.epoch, grant.will.take(), Some(grant))
             }
@@ -427,7 +427,7 @@ impl ClaimHandler<'_> {
             epoch,
             previous_will,
             session_grant,
-            holds,
+            withholding,
             id_range,
         };
         let Some(pending) = pending else {
@@ -809,7 +809,7 @@ impl ClaimHandler<'_> {
             epoch,
             previous_will,
             session_grant,
-            holds,
+            withholding,
             id_range,
         } = grant;
         let PendingConnect {
@@ -873,9 +873,12 @@ impl ClaimHandler<'_> {
         entry.access.set_expires(expires);
         presence::on_connected(entry, clean_start, self.shared, self.turn);
         if let Some(session_grant) = session_grant {
-            self.restore_session(session, session_grant, holds);
+            let stored_since = withholding.login.since;
+            self.restore_session(session, session_grant, withholding);
+            // There is a range from cluster version 4 on, which a login's record needs too.
             if let Some(range) = id_range.or_else(|| self.first_id_range()) {
                 self.sessions[session].session.set_id_range(range);
+                self.record_login(session, stored_since);
             }
         }
         let addr = self.turn.addr(session);
@@ -897,6 +900,20 @@ impl ClaimHandler<'_> {
             self.settle_will(&client, previous, is_will_due);
         }
         Some(session)
+    }
+
+    /// If the new connection may have other rights than the previous one, has the cluster store that.
+    fn record_login(&mut self, session: SessionKey, stored_since: Revision) {
+        let entry = &mut self.sessions[session];
+        let Some(persistent) = &mut entry.persistent else {
+            return;
+        };
+        let client = entry.access.identity().client(entry.session.client_id());
+        let fingerprint = self.shared.policy.get().login_fingerprint(client);
+        if persistent.set_login(fingerprint, entry.epoch.revision(), stored_since) {
+            self.turn
+                .emit(Effect::Checkpoint(self.sessions.handle(session)));
+        }
     }
 
     /// The range of a new session, or `None` if the next claim may not advance it.
@@ -926,7 +943,12 @@ impl ClaimHandler<'_> {
 
     /// Makes a session persistent and loads its checkpoint and subscriptions from `grant`. Does
     /// nothing if the session is already persistent on this node.
-    fn restore_session(&mut self, session: SessionKey, grant: SessionGrant, holds: Vec<Hold>) {
+    fn restore_session(
+        &mut self,
+        session: SessionKey,
+        grant: SessionGrant,
+        withholding: Withholding,
+    ) {
         let shard_count = self.log_reader.dispatched().len();
         let entry = &mut self.sessions[session];
         if entry.persistent.is_some() {
@@ -947,8 +969,8 @@ impl ClaimHandler<'_> {
         }
         let mut persistent =
             PersistentSession::new(grant.session, checkpoint, grant.sent_until, shard_count);
-        let has_holds = !holds.is_empty();
-        persistent.restore_holds(holds);
+        let has_holds = !withholding.holds.is_empty();
+        persistent.restore_withholding(withholding);
         entry.persistent = Some(Box::new(persistent));
         // The session's log positions have been reset, so cancel any read of older messages.
         self.log_reader.cancel_catch_up(session);

@@ -14,6 +14,7 @@ use std::{mem, vec};
 
 use quorate_model::ids::{Offset, Timestamp};
 use quorate_model::protocol::feed::HEARTBEAT_INTERVAL;
+use quorate_model::session::hold::Withholding;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_mqtt::session::Input;
@@ -289,21 +290,20 @@ pub(super) fn checkpoint(
     if let Some(checkpoint) = persistent.next_checkpoint(progress, turn.reactor()) {
         let client = entry.session.client_id().clone();
         let epoch = entry.epoch;
-        let command = match persistent
-            .withheld()
-            .map(|withheld| withheld.checkpointed())
-        {
-            None | Some([]) => Command::CommitCursors {
+        let withholding = persistent.withholding();
+        let command = if withholding == Withholding::default() {
+            Command::CommitCursors {
                 client,
                 epoch,
                 checkpoint,
-            },
-            Some(holds) => Command::CommitCursorsWithHolds {
+            }
+        } else {
+            Command::CommitCursorsWithHolds {
                 client,
                 checkpoint,
                 epoch,
-                holds: holds.to_vec(),
-            },
+                withholding: Box::new(withholding),
+            }
         };
         let continuation = Continuation::Checkpoint {
             session,

@@ -72,16 +72,16 @@ pub(super) fn dispose(
         return Disposition::Skip;
     }
     let policy = shared.policy.get();
-    if !policy.is_revoked_after(
-        view_revision,
-        access.identity().client(client),
-        topic,
-        target.qos,
-    ) {
-        Disposition::Deliver
-    } else if persistent.open_withheld().withhold(decided()) {
+    let identity = access.identity().client(client);
+    let is_revoked = policy.is_revoked_after(view_revision, identity, topic, target.qos);
+    let may_be_owed = is_revoked || persistent.predates_login(view_revision);
+    if may_be_owed && persistent.open_withheld().withhold(decided()) {
         Disposition::Withheld
-    } else {
+    } else if is_revoked {
         Disposition::Defer
+    } else {
+        // Also if the holds are full. A client whose tokens all differ can fill them with messages
+        // to which it never had a right, and would then wait forever.
+        Disposition::Deliver
     }
 }

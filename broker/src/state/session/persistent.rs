@@ -15,7 +15,7 @@ use std::mem;
 use quorate_model::ids::{ObjectId, Offset, Revision, SessionId, Timestamp};
 use quorate_model::message_log::MessageId;
 use quorate_model::message_log::objects::StreamPosition;
-use quorate_model::session::hold::Hold;
+use quorate_model::session::hold::{LoginRights, Withholding};
 use quorate_model::session::replay::ReplayCheckpoint;
 use quorate_model::session::{Cursor, SessionCheckpoint, StreamCursor};
 use quorate_model::state::command::Command;
@@ -90,6 +90,8 @@ pub(crate) struct PersistentSession {
     replay: Option<Box<ReplayWindow>>,
     /// Present while messages are withheld, or are being read again.
     withheld: Option<Box<Withheld>>,
+    /// The default until cluster version 4, which the checkpoints would otherwise need.
+    login: LoginRights,
     checkpoints: CheckpointState,
     /// Commands to the cluster state, each with what to do with its reply. They are held back while
     /// this node claims ownership of the client ID again, for example after rejoining the cluster,
@@ -149,6 +151,7 @@ impl PersistentSession {
             streams: checkpoint.streams.clone(),
             replay: None,
             withheld: None,
+            login: LoginRights::default(),
             checkpoints: CheckpointState::new(checkpoint),
             deferred_commands: Vec::new(),
         }
@@ -358,8 +361,43 @@ impl PersistentSession {
         self.withheld.get_or_insert_with(empty)
     }
 
-    /// Adds the holds of the checkpoint from which the session has just been created.
-    pub(crate) fn restore_holds(&mut self, holds: Vec<Hold>) {
+    /// Records the login of the `claim` that has attached a connection. `stored_since` is later than
+    /// the session knows if that has changed its user. Returns whether a checkpoint is needed.
+    pub(crate) fn set_login(
+        &mut self,
+        fingerprint: u64,
+        claim: Revision,
+        stored_since: Revision,
+    ) -> bool {
+        self.login.since = self.login.since.max(stored_since);
+        if fingerprint == self.login.fingerprint {
+            return false;
+        }
+        self.login = LoginRights {
+            fingerprint,
+            since: claim,
+        };
+        self.checkpoints.invalidate();
+        true
+    }
+
+    /// Whether a message was stored while the client may have had a login with other rights.
+    pub(crate) fn predates_login(&self, view_revision: Revision) -> bool {
+        view_revision < self.login.since
+    }
+
+    /// What goes with the latest checkpoint.
+    pub(crate) fn withholding(&self) -> Withholding {
+        let holds = self.withheld().map(Withheld::checkpointed);
+        Withholding {
+            holds: holds.unwrap_or_default().to_vec(),
+            login: self.login,
+        }
+    }
+
+    /// Adds what came with the checkpoint from which the session has just been created.
+    pub(crate) fn restore_withholding(&mut self, Withholding { holds, login }: Withholding) {
+        self.login = login;
         if holds.is_empty() {
             return;
         }

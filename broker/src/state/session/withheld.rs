@@ -266,7 +266,7 @@ impl Withheld {
         }
     }
 
-    pub(crate) fn checkpointed(&self) -> &[Hold] {
+    pub(super) fn checkpointed(&self) -> &[Hold] {
         &self.checkpointed
     }
 

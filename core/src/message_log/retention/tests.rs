@@ -23,7 +23,7 @@ use quorate_model::message_log::{
 use quorate_model::protocol::wire;
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
-use quorate_model::session::hold::Hold;
+use quorate_model::session::hold::{Hold, Withholding};
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::session::{Cursor, SessionCheckpoint, SessionRequest};
 use quorate_model::state::ClusterState;
@@ -873,7 +873,10 @@ fn hold_keeps_its_range_and_nothing_that_follows() {
             ..SessionCheckpoint::default()
         },
         epoch: world.epochs[&client("a1")],
-        holds: vec![hold],
+        withholding: Box::new(Withholding {
+            holds: vec![hold],
+            ..Withholding::default()
+        }),
     });
     for (next, needed) in [(0, vec![1, 3, 5]), (2, vec![3, 5]), (4, vec![5])] {
         world.consume("a1", Offset::new(next));

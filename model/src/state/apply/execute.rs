@@ -188,15 +188,15 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             epoch,
             checkpoint,
         } => tx.with_client(client, |tx, client| {
-            sessions::commit_cursors(tx, client, *epoch, checkpoint, &[])
+            sessions::commit_cursors(tx, client, *epoch, checkpoint, None)
         }),
         Command::CommitCursorsWithHolds {
             client,
             checkpoint,
             epoch,
-            holds,
+            withholding,
         } => tx.with_client(client, |tx, client| {
-            sessions::commit_cursors(tx, client, *epoch, checkpoint, holds)
+            sessions::commit_cursors(tx, client, *epoch, checkpoint, Some(&**withholding))
         }),
         Command::LeaveSession {
             client,

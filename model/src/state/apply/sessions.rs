@@ -21,7 +21,7 @@ use crate::cluster::rules;
 use crate::ids::{Epoch, NodeId, Offset, Origin, Revision, SessionId, Timestamp};
 use crate::limits::MAX_SHARDS;
 use crate::session::cursors::CompactCursors;
-use crate::session::hold::{self, Hold};
+use crate::session::hold::{self, LoginRights, Withholding};
 use crate::session::id_range::IdRange;
 use crate::session::reactor_cursor::{ReactorCursor, ReactorId};
 use crate::session::reader_id::ReaderId;
@@ -98,7 +98,11 @@ pub(super) fn claim_session(
     Ok(match &mut client.session {
         Some(session) if resumes && tx.view.cluster_version() >= IdRange::SINCE_VERSION => {
             session.id_range = session.id_range.next();
-            Reply::SessionResumed(grant, session.holds.clone(), session.id_range)
+            let withholding = Withholding {
+                holds: session.holds.clone(),
+                login: session.login,
+            };
+            Reply::SessionResumed(grant, Box::new(withholding), session.id_range)
         }
         _ => Reply::SessionClaimed(grant),
     })
@@ -129,6 +133,9 @@ fn grant_session(
     if session.user.as_ref() != user {
         session.user = user.cloned();
         session.user_since = tx.revision;
+        if previous_epoch.is_some() && tx.view.cluster_version() >= 4 {
+            session.login.since = tx.revision;
+        }
     }
     session.epoch = epoch;
     session.expiry_s = request.expiry_s;
@@ -191,6 +198,7 @@ fn new_session(tx: &mut Transaction<'_>, cursors: &[Cursor]) -> PersistentSessio
         follows: None,
         streams: Vec::new(),
         holds: Vec::new(),
+        login: LoginRights::default(),
         id_range: IdRange::default(),
         retained_ids: Vec::new(),
         is_rolled_back: false,
@@ -357,12 +365,17 @@ pub(super) fn commit_cursors(
     client: &mut Client,
     epoch: Epoch,
     checkpoint: &SessionCheckpoint,
-    holds: &[Hold],
+    withholding: Option<&Withholding>,
 ) -> CommandResult {
     check_owner(tx, client, epoch)?;
     let session = client.session.as_mut().ok_or(Rejection::NoSuchClient)?;
     tx.core.rows.reactor_cursors.detach(session);
-    session.replace_holds(holds.to_vec());
+    session.replace_holds(withholding.map_or_else(Vec::new, |new| new.holds.clone()));
+    if let Some(Withholding { login, .. }) = withholding {
+        session.login.fingerprint = login.fingerprint;
+        // The owner does not know of a transfer.
+        session.login.since = session.login.since.max(login.since);
+    }
     session.apply_checkpoint(checkpoint, tx.time);
     if session.expires.is_none() {
         let origin = tx.origin;
@@ -469,6 +482,7 @@ pub(super) fn transfer_session(
     if let Some(session) = &mut client.session {
         session.user = Some(user.clone());
         session.user_since = tx.revision;
+        session.login.since = tx.revision;
     }
     if let Some(owner) = client.owner.as_ref().filter(|owner| owner.is_connected) {
         let notice = Notice::HandoverRequested {

@@ -24,7 +24,7 @@ use crate::retained::replaced::RetainedId;
 use crate::retained::{Message, QoS};
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
-use crate::session::hold::Hold;
+use crate::session::hold::{Hold, LoginRights};
 use crate::session::id_range::IdRange;
 use crate::session::owner::Owner;
 use crate::session::reactor_cursor::ReactorId;
@@ -237,6 +237,7 @@ fn write_session(out: &mut Writer, session: &PersistentSession) {
         follows,
         streams,
         holds,
+        login,
         id_range,
         retained_ids,
         is_rolled_back,
@@ -282,6 +283,21 @@ fn write_session(out: &mut Writer, session: &PersistentSession) {
             out.raw(&packet_id.to_le_bytes());
         }
     }
+    // No flag is left, so this is present unless the row ends here.
+    if *login != LoginRights::default() {
+        out.fixed(login.fingerprint);
+        out.varint(login.since.get());
+    }
+}
+
+fn read_login(input: &mut Reader<'_>) -> Option<LoginRights> {
+    if input.is_empty() {
+        return Some(LoginRights::default());
+    }
+    Some(LoginRights {
+        fingerprint: input.fixed()?,
+        since: read_revision(input)?,
+    })
 }
 
 fn read_packet_ids(input: &mut Reader<'_>) -> Option<Vec<u16>> {
@@ -391,6 +407,7 @@ fn read_session(input: &mut Reader<'_>, summary: ClientSummary<'_>) -> Option<Pe
         retained_ids: input
             .optional(has_retained_ids, read_packet_ids)?
             .unwrap_or_default(),
+        login: read_login(input)?,
         is_rolled_back,
     })
 }

@@ -4,7 +4,7 @@
 use super::access::cluster_at;
 use super::*;
 use crate::access::TopicSet;
-use crate::session::hold::Hold;
+use crate::session::hold::{Hold, LoginRights, Withholding};
 
 fn position(cluster: &TestCluster, name: &str) -> u64 {
     let sessions = cluster.state.sessions_snapshot();
@@ -236,6 +236,10 @@ fn holds_move_with_the_session_and_do_not_undo_a_quota() {
         revision: cluster.state.revision(),
         denied_by: Some(7),
     };
+    let login = LoginRights {
+        fingerprint: 9,
+        since: epoch.revision(),
+    };
     let commit = Command::CommitCursorsWithHolds {
         client: client("a"),
         checkpoint: SessionCheckpoint {
@@ -243,7 +247,10 @@ fn holds_move_with_the_session_and_do_not_undo_a_quota() {
             ..SessionCheckpoint::default()
         },
         epoch,
-        holds: vec![hold.clone()],
+        withholding: Box::new(Withholding {
+            holds: vec![hold.clone()],
+            login,
+        }),
     };
     assert_eq!(commit.required_version(), Some(4));
     cluster.accepts(commit.clone());
@@ -256,9 +263,10 @@ fn holds_move_with_the_session_and_do_not_undo_a_quota() {
     cluster.accepts(commit);
     cluster.snapshot_round_trip();
     let reply = cluster.run(claim_session("a", session(Some(epoch), 60)));
-    let Reply::SessionResumed(grant, holds, _) = reply else {
+    let Reply::SessionResumed(grant, withholding, _) = reply else {
         panic!("{reply:?}");
     };
     assert_eq!(grant.checkpoint.cursors[0].next, Offset::new(40));
-    assert_eq!(holds, [hold]);
+    assert_eq!(withholding.holds, [hold]);
+    assert_eq!(withholding.login, login);
 }

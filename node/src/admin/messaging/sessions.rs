@@ -314,7 +314,7 @@ async fn unreadable_backlog(
     Ok(Loss::new(
         discard::backlog(node, &readers).await?,
         |messages| {
-            format!("the new user may not receive all of `{filter}`, and loses up to {messages}")
+            format!("the new user may not receive all of `{filter}`, and misses up to {messages}")
         },
     ))
 }
