@@ -261,6 +261,36 @@ def test_logins_recover_from_a_restart(node, postgres, server):
     assert node.metric(ERRORS) > 0
 
 
+def test_client_is_disconnected_when_its_rows_change_but_not_by_an_outage(node, postgres):
+    changes = {
+        "deleted": "DELETE FROM mqtt_user",
+        "reset": "UPDATE mqtt_user SET salt = 'other'",
+        "narrowed": "UPDATE mqtt_acl SET topic = 'other'",
+    }
+    for user in changes:
+        postgres.query(
+            f"INSERT INTO mqtt_user SELECT '{user}', password_hash, salt FROM mqtt_user "
+            "WHERE username = 'alice';"
+            "INSERT INTO mqtt_acl (username, permission, action, topic) "
+            f"VALUES ('{user}', 'allow', 'all', 'own/alice/a')"
+        )
+    use(node, postgres, recheck_interval="100ms")
+    with ExitStack() as stack:
+        clients = {}
+        for user in [*changes, "alice"]:
+            clients[user] = stack.enter_context(closing(mqtt.connect(node, user, user=user)))
+        postgres.stop()
+        try:
+            wait_until("each client's lookup has failed", lambda: node.metric(ERRORS) >= 4)
+        finally:
+            postgres.start()
+        for user, change in changes.items():
+            assert may_publish(clients[user], "own/alice/a")
+            postgres.query(f"{change} WHERE username = '{user}'")
+            clients[user].wait_closed()
+        assert may_publish(clients["alice"], "own/alice/a")
+
+
 def test_nothing_stays_in_a_shared_session(node, postgres):
     with PgBouncer(postgres, {"default_pool_size": 1}) as pooler:
         use(node, pooler)
