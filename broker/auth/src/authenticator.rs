@@ -13,6 +13,7 @@ use crate::chain::{Chain, Check, Plan};
 use crate::error::{Refusal, SetupError};
 use crate::jwt::{Jwt, JwtKeys};
 use crate::login::{Login, Verdict, Voucher};
+use crate::recheck::Watch;
 use crate::workers::{Stats, Ticket, Workers};
 
 /// The default has no chains, and so refuses every client. All settings can change while logins are
@@ -162,6 +163,17 @@ impl Authenticator {
             } if backends.is_empty() => Progress::Done(verdict),
             plan => Progress::Pending(self.workers.submit(login, plan, Box::new(reply))),
         }
+    }
+
+    /// Follows the verdict of a pending login. If PostgreSQL has admitted it, `on_change` is called
+    /// whenever its rows are found to differ, until the result is dropped. It is called on another
+    /// thread, and must not block.
+    pub fn watch(
+        &self,
+        ticket: &Ticket,
+        on_change: impl Fn() + Send + Sync + 'static,
+    ) -> Option<Watch> {
+        self.workers.watch(ticket, Box::new(on_change))
     }
 
     /// Whether the listener still has the authenticator that has admitted a client, and that still

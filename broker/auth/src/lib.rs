@@ -17,6 +17,7 @@
 //! | `authenticator` | The entry point. |
 //! | `workers`, `queue` | The threads, and the queues in which logins wait for them. |
 //! | `scheduler` | The order in which waiting logins are served. |
+//! | `recheck` | Which connected client is looked up again in PostgreSQL next. |
 //! | `chain` | Which checks a login needs on its listener. |
 //! | `tenancy` | Which tenant a login belongs to. |
 //! | [`password`], [`scram`], `jwt`, `backend` | The checks. |
@@ -38,6 +39,7 @@ mod login;
 pub mod oidc;
 pub mod password;
 mod queue;
+mod recheck;
 mod scheduler;
 pub mod scram;
 mod server;
@@ -50,5 +52,6 @@ pub use chain::Chain;
 pub use error::{Refusal, SetupError};
 pub use jwt::JwtKeys;
 pub use login::{Certificate, Login, Verdict, Voucher};
+pub use recheck::Watch;
 pub use tenancy::Tenancy;
 pub use workers::{Stats, Ticket};

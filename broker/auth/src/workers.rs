@@ -14,21 +14,25 @@ use quorate_model::access::{Method, Principal, Rule};
 use quorate_model::stable_hash::stable_hash;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until};
 
-use crate::backend::{Answer, Backend, BackendKind, Failure};
+use crate::backend::{Answer, Backend, BackendKind, Failure, RowsDigest};
 use crate::chain::{Check, Plan};
 use crate::error::Refusal;
 use crate::jwt::{Jwt, TokenError};
 use crate::login::{Login, Verdict, Voucher};
 use crate::password;
 use crate::queue::Queue;
+use crate::recheck::{Admitted, Rechecks, Watch, Watched};
 use crate::scheduler::{ActiveJob, Eligible, Entry, Outcome, SourceNetwork};
 
 /// The pause after each fetch of the key set, however many tokens name unknown keys.
 const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(2);
 const FETCH_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause after a recheck that has failed, and while none is due.
+const RECHECK_PAUSE: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+const REFUSING: &str = "refusing the client";
 /// Makes the pool yield to the threads that serve connected clients, without starving it.
 const POOL_NICENESS: i32 = 2;
 /// While more logins wait, a thread collects verdicts for this long before it reports them. Their
@@ -57,13 +61,20 @@ pub struct Stats {
 #[derive(Debug)]
 pub struct Ticket {
     stats: Arc<Stats>,
-    voucher: Arc<OnceLock<Voucher>>,
+    admission: Arc<Admission>,
+}
+
+/// What a job leaves in its ticket, before it reports the verdict.
+#[derive(Debug, Default)]
+struct Admission {
+    voucher: OnceLock<Voucher>,
+    by_database: Mutex<Option<Box<Admitted>>>,
 }
 
 impl Ticket {
     /// The key or backend that has admitted the client, if any. Known once the verdict has arrived.
     pub fn voucher(&self) -> Option<Voucher> {
-        self.voucher.get().copied()
+        self.admission.voucher.get().copied()
     }
 }
 
@@ -83,11 +94,13 @@ struct Job {
     /// The request that has fetched the hash in `check`. Its queue must learn whether the password
     /// was right, or it would not recognise a flood of wrong ones.
     lookup: Option<(BackendKind, ActiveJob)>,
+    /// What that request has found.
+    rows: Option<RowsDigest>,
     /// Set once the job has waited for a fetch of the key set: the result if its key is still
     /// unknown.
     if_key_unknown: Option<Refusal>,
     /// That of the ticket, and gone with it.
-    voucher: Weak<OnceLock<Voucher>>,
+    admission: Weak<Admission>,
     reply: Reply,
 }
 
@@ -96,6 +109,12 @@ struct BackendSlot {
     backend: Mutex<Option<Arc<Backend>>>,
     queue: Queue<Box<Job>>,
     last_warning: Mutex<Option<Instant>>,
+}
+
+/// A request to a backend that has ended.
+enum Finished {
+    Login(ActiveJob),
+    Recheck { next_at: Instant },
 }
 
 /// Counts a backend's requests in progress.
@@ -111,6 +130,7 @@ pub(crate) struct Workers {
     jwt: Mutex<Option<Arc<Jwt>>>,
     http: BackendSlot,
     postgres: BackendSlot,
+    rechecks: Arc<Rechecks>,
     jwt_changed: Notify,
     on_new_key_set: Box<dyn Fn() + Send + Sync>,
     pub(crate) stats: Arc<Stats>,
@@ -130,6 +150,7 @@ impl Workers {
             jwt: Mutex::default(),
             http: BackendSlot::new(),
             postgres: BackendSlot::new(),
+            rechecks: Arc::default(),
             jwt_changed: Notify::new(),
             on_new_key_set,
             stats: Arc::default(),
@@ -180,22 +201,39 @@ impl Workers {
     }
 
     pub(crate) fn submit(self: &Arc<Self>, login: Login, plan: Plan, reply: Reply) -> Ticket {
-        let voucher = Arc::new(OnceLock::new());
+        let admission = Arc::new(Admission::default());
         let job = Box::new(Job {
             login,
             backends: plan.backends.into(),
             check: plan.check,
             lookup: None,
+            rows: None,
             if_key_unknown: None,
-            voucher: Arc::downgrade(&voucher),
+            admission: Arc::downgrade(&admission),
             reply,
         });
         self.stats.pending.fetch_add(1, Ordering::Relaxed);
         self.start_next_step(job);
         Ticket {
             stats: Arc::clone(&self.stats),
-            voucher,
+            admission,
         }
+    }
+
+    pub(crate) fn watch(
+        &self,
+        ticket: &Ticket,
+        on_change: Box<dyn Fn() + Send + Sync>,
+    ) -> Option<Watch> {
+        let mut admitted = *ticket.admission.by_database.lock().take()?;
+        let backend = self.postgres.backend();
+        if let Some(Backend::Postgres(database)) = backend.as_deref() {
+            database.strip(&mut admitted.login);
+        }
+        Some(self.rechecks.add(Watched {
+            admitted,
+            on_change,
+        }))
     }
 
     fn start_next_step(self: &Arc<Self>, job: Box<Job>) {
@@ -300,10 +338,18 @@ impl Workers {
                     .finish(lookup, outcome, Duration::ZERO);
             }
             batch_time += started.elapsed();
-            match verdict {
-                Some(verdict) => verdicts.push((job.reply, verdict)),
-                None => enqueue(&self.for_keys, job),
+            let Some(verdict) = verdict else {
+                enqueue(&self.for_keys, job);
+                continue;
+            };
+            if verdict.is_ok()
+                && let Some(rows) = job.rows
+                && let Some(admission) = job.admission.upgrade()
+            {
+                let login = job.login;
+                *admission.by_database.lock() = Some(Box::new(Admitted { login, rows }));
             }
+            verdicts.push((job.reply, verdict));
         }
     }
 
@@ -375,32 +421,72 @@ impl Workers {
         Ok(())
     }
 
-    /// Keeps as many requests in progress as the backend allows.
+    /// Keeps as many requests in progress as the backend allows. One of them may be a recheck, which
+    /// does not wait in the queue, so that no flood of logins keeps a client's former rights alive.
     async fn serve_backend_queue(self: Arc<Self>, kind: BackendKind) {
         let slot = self.slot(kind);
-        let mut requests = JoinSet::<ActiveJob>::new();
+        let mut requests = JoinSet::<Finished>::new();
         let mut occupancy = Occupancy::default();
+        let mut may_recheck = kind == BackendKind::Postgres;
+        let mut recheck_at = Instant::now();
         loop {
             let limit = slot.backend().map_or(1, |backend| backend.max_requests());
             let has_room = requests.len() < limit;
             let eligible = occupancy.eligible(limit);
             tokio::select! {
                 Some(result) = requests.join_next() => {
-                    let Ok(finished) = result else {
-                        return;
-                    };
-                    occupancy.remove(finished);
+                    match result {
+                        Ok(Finished::Login(active)) => occupancy.remove(active),
+                        Ok(Finished::Recheck { next_at }) => {
+                            may_recheck = true;
+                            recheck_at = next_at;
+                        }
+                        Err(_) => return,
+                    }
+                }
+                () = sleep_until(recheck_at.into()), if has_room && may_recheck => {
+                    may_recheck = false;
+                    let workers = Arc::clone(&self);
+                    requests.spawn(async move {
+                        let next_at = workers.recheck_next().await;
+                        Finished::Recheck { next_at }
+                    });
                 }
                 (active, job) = slot.queue.pop(eligible), if has_room => {
                     occupancy.add(active);
                     let workers = Arc::clone(&self);
                     requests.spawn(async move {
                         workers.ask_backend(kind, active, job).await;
-                        active
+                        Finished::Login(active)
                     });
                 }
             }
         }
+    }
+
+    /// Looks up a connected client again, if one is due. Returns when to call this again.
+    async fn recheck_next(&self) -> Instant {
+        let started = Instant::now();
+        let backend = self.postgres.backend();
+        if let Some(Backend::Postgres(database)) = backend.as_deref()
+            && let Some(spacing) = database.recheck_spacing
+            && let Some(watched) = self.rechecks.next_due(database.recheck_interval, started)
+        {
+            let Admitted { login, rows } = &watched.admitted;
+            match Box::pin(database.recheck(login)).await {
+                Ok(current) => {
+                    if current != *rows {
+                        (watched.on_change)();
+                    }
+                    return started + spacing;
+                }
+                Err(error) => {
+                    let consequence = "the client stays connected";
+                    self.report_backend_error(BackendKind::Postgres, login, &error, consequence);
+                }
+            }
+        }
+        Instant::now() + RECHECK_PAUSE
     }
 
     async fn ask_backend(self: Arc<Self>, kind: BackendKind, active: ActiveJob, mut job: Box<Job>) {
@@ -425,13 +511,14 @@ impl Workers {
                 job.set_voucher(kind.voucher());
                 (job.reply)(Ok(Some(Box::new(principal))));
             }
-            Ok(Answer::Verify(hash, verdict)) => {
+            Ok(Answer::Verify(hash, verdict, rows)) => {
                 job.set_voucher(kind.voucher());
                 if let Err(refusal @ Refusal::InvalidRow(_)) = &verdict {
-                    self.report_backend_error(kind, &job.login, &refusal.to_string());
+                    self.report_backend_error(kind, &job.login, &refusal.to_string(), REFUSING);
                 }
                 job.check = Check::Fetched(hash, verdict);
                 job.lookup = Some((kind, active));
+                job.rows = Some(rows);
                 self.start_check(job);
             }
             Ok(Answer::Deny) => (job.reply)(Err(job.login.denial())),
@@ -462,11 +549,17 @@ impl Workers {
                 (kind.unavailable(), error)
             }
         };
-        self.report_backend_error(kind, &job.login, &error);
+        self.report_backend_error(kind, &job.login, &error, REFUSING);
         (job.reply)(Err(refusal));
     }
 
-    fn report_backend_error(&self, kind: BackendKind, login: &Login, error: &str) {
+    fn report_backend_error(
+        &self,
+        kind: BackendKind,
+        login: &Login,
+        error: &str,
+        consequence: &str,
+    ) {
         let errors = match kind {
             BackendKind::Http => &self.stats.http_errors,
             BackendKind::Postgres => &self.stats.postgres_errors,
@@ -479,7 +572,7 @@ impl Workers {
                 client = login.client_id.as_str(),
                 error,
                 total,
-                "{} backend failed; refusing the client",
+                "{} backend failed; {consequence}",
                 kind.section()
             );
         }
@@ -584,12 +677,13 @@ impl BackendSlot {
 
 impl Job {
     fn is_cancelled(&self) -> bool {
-        self.voucher.strong_count() == 0
+        self.admission.strong_count() == 0
     }
 
     fn set_voucher(&self, voucher: Voucher) {
-        if let Some(slot) = self.voucher.upgrade() {
-            assert!(slot.set(voucher).is_ok(), "a login is admitted only once");
+        if let Some(admission) = self.admission.upgrade() {
+            let is_first = admission.voucher.set(voucher).is_ok();
+            assert!(is_first, "a login is admitted only once");
         }
     }
 

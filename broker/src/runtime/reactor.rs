@@ -1206,6 +1206,9 @@ impl Reactor {
             } => self
                 .handshake_handler()
                 .on_login_checked(connection, verdict),
+            ReactorEvent::CredentialsChanged(key) => {
+                self.handshake_handler().on_credentials_changed(key);
+            }
             ReactorEvent::CapacityAvailable => {
                 self.delivery
                     .dispatches()

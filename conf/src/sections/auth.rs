@@ -214,8 +214,8 @@ section! {
 
 section! {
     /// Users and ACL rules in PostgreSQL, compatible with EMQX's tables. Setting servers enables
-    /// it. The queries run at each login, and may use the placeholders of auth.http, which are
-    /// sent as bound parameters.
+    /// it. The queries run at each login and again while the client is connected. They may use the
+    /// placeholders of auth.http, which are sent as bound parameters.
     #[derive(PartialEq, Eq)]
     pub struct PostgresAuthConfig {
         /// Addresses of the database, as HOST:PORT, which are tried in order. A standby or a
@@ -280,6 +280,17 @@ section! {
         /// further logins wait.
         #[key(integer(1..=1024), default = 24)]
         pub pool_size: u16,
+
+        /// How often the queries run again for each connected client, if
+        /// auth.postgres.recheck_rate allows. The client is disconnected if their result has
+        /// changed, but not if they fail.
+        #[key(duration(), default = "1m")]
+        pub recheck_interval: HumanDuration,
+
+        /// Maximum number of connected clients that this node looks up again per second, one at a
+        /// time. With 0, the queries run only at login.
+        #[key(integer(0..=1000), default = 100)]
+        pub recheck_rate: u16,
 
         /// Whether to use TLS: "disable", "prefer", "require" or "verify-full". Only the last
         /// verifies the server. Setting ca implies it.

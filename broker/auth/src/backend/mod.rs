@@ -6,7 +6,7 @@ mod postgres;
 use quorate_model::access::{PasswordHash, Principal};
 
 pub(crate) use self::http::HttpBackend;
-pub(crate) use self::postgres::Database;
+pub(crate) use self::postgres::{Database, RowsDigest};
 use crate::error::Refusal;
 use crate::login::{Login, Verdict, Voucher};
 
@@ -25,7 +25,7 @@ pub(crate) enum Backend {
 pub(crate) enum Answer {
     Allow(Principal),
     /// The verdict applies if the login's password matches the hash.
-    Verify(PasswordHash, Verdict),
+    Verify(PasswordHash, Verdict, RowsDigest),
     Deny,
     /// The backend allows the client, but in a tenant that it cannot enter.
     Refuse(Refusal),

@@ -313,8 +313,28 @@ impl HandshakeHandler<'_> {
         };
         if let AuthStage::Check { ticket } = &stage {
             pending.identity.voucher = ticket.voucher();
+            let mailboxes = Arc::clone(&self.shared.mailboxes);
+            let reactor = self.turn.reactor();
+            let on_change = move || {
+                mailboxes[reactor.index()].push(ReactorEvent::CredentialsChanged(key));
+            };
+            if let Some(watch) = self.shared.authenticator.watch(ticket, on_change) {
+                self.connections.set_watch(key, watch);
+            }
         }
         self.on_verdict(key, pending, verdict);
+    }
+
+    /// The client gets its new rights, if it has any, by logging in again.
+    pub(crate) fn on_credentials_changed(&mut self, key: ConnectionKey) {
+        let detail = "the client's rows in PostgreSQL have changed";
+        let Some(session) = self.connections.session(key) else {
+            return self.refuse_login(key, ReasonCode::NotAuthorized, &detail);
+        };
+        let kind = IncidentKind::Disconnect(presence::cause(Some(ReasonCode::NotAuthorized)));
+        self.sessions
+            .record_incident(session, kind, Occurrence::explanation(detail));
+        self.disconnect(session, ReasonCode::NotAuthorized);
     }
 
     /// Starts the claim or refuses the client. The claim checks the principal again, because the

@@ -33,6 +33,7 @@ pub(crate) use occupancy::{Capacity, Occupancy, Occupant, Pool};
 pub(crate) use outbox::{ConnectionOutbox, NullOutbox, OutputPool};
 pub(crate) use partial_packets::PartialPacketTotals;
 pub(crate) use pending_connect::{AuthStage, Authenticating, LoginBudget, PendingConnect};
+use quorate_auth::Watch;
 use quorate_listener::{ClientNames, LayerCloseReason, Layers, Listener, Output, Peeked, Socket};
 use quorate_mqtt::codec::frame::{self, Split};
 use quorate_mqtt::time::MonotonicTime;
@@ -91,6 +92,8 @@ pub(crate) struct Connection {
     /// The listener's count of CA removals before the client's certificate was last verified. It
     /// starts at 0 for QUIC, whose handshake may have used an earlier configuration.
     pub(crate) ca_removals: Cell<u16>,
+    /// If PostgreSQL has admitted the client, has its rows looked up again.
+    _watch: Option<Box<Watch>>,
     /// `None` until a reactor adopts the connection.
     registration: Option<Registration>,
     /// The connection counts towards its listener's limit for the address in `peer`.
@@ -194,6 +197,7 @@ impl Connection {
             needs_handshake: false,
             is_authenticated: false,
             ca_removals: Cell::new(0),
+            _watch: None,
             registration: None,
             is_address_counted: false,
         }

@@ -20,6 +20,7 @@ use std::sync::atomic::Ordering;
 
 use mio::event::Event;
 use mio::{Interest, Registry, Token};
+use quorate_auth::Watch;
 use quorate_listener::{LayerCloseReason, WriteStatus, login_reserve};
 use quorate_model::ids::TenantId;
 use quorate_mqtt::codec::frame::{self, Frame, Split};
@@ -1240,6 +1241,13 @@ impl Connections {
 
     pub(crate) fn sequencer(&mut self, key: ConnectionKey) -> Option<&mut Sequencer> {
         lookup(&mut self.slots, key).map(|connection| &mut connection.sequencer)
+    }
+
+    /// Keeps `watch` for as long as the connection exists.
+    pub(crate) fn set_watch(&mut self, key: ConnectionKey, watch: Watch) {
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            connection._watch = Some(Box::new(watch));
+        }
     }
 
     /// Holds back the connection's publishes, or releases them.

@@ -52,6 +52,8 @@ pub(crate) enum ReactorEvent {
         connection: ConnectionKey,
         verdict: Verdict,
     },
+    /// The rows in PostgreSQL that have admitted this connection's client have changed.
+    CredentialsChanged(ConnectionKey),
     /// A newly accepted socket for this reactor to serve.
     NewSocket(AcceptedSocket),
     /// A batch of messages forwarded by another node. Posted by `receive_loop` in

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use quorate_conf::{PostgresAuthConfig, Secret, SslMode, resolve_secret};
 use quorate_model::access::{Grant, Method, PasswordHash, Principal, Rule, UserName};
 use quorate_model::ids::TenantId;
+use quorate_model::stable_hash::stable_hash;
 use quorate_outbound::{TlsOptions, TlsPart};
 use quorate_postgres::{Access, Connection, Pool, PoolOptions, is_out_of_connections};
 use serde_json::Value;
@@ -57,6 +58,9 @@ pub(crate) struct Database {
     acl_query: Option<Query>,
     hashing: Hashing,
     timeout: Duration,
+    pub(crate) recheck_interval: Duration,
+    /// The time from the start of one recheck to the next. `None` if there are none.
+    pub(crate) recheck_spacing: Option<Duration>,
     /// When a lookup last succeeded.
     answered_at: Mutex<Option<Instant>>,
     latest_hash: Mutex<Option<PasswordHash>>,
@@ -73,6 +77,26 @@ struct Lookup {
 struct Rows {
     user: Option<Row>,
     acl: Vec<Row>,
+}
+
+/// Tells whether a client's rows have changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RowsDigest(pub(crate) u64);
+
+impl Rows {
+    /// Neighbouring rules with one permission may come in any order, as they do without `ORDER BY`.
+    fn digest(&self) -> RowsDigest {
+        let hash_row = |seed: u64, row: &Row| {
+            let values = row.0.iter();
+            values.fold(seed, |hash, value| stable_hash(hash, value.as_bytes()))
+        };
+        let mut digest = self.user.as_ref().map_or(0, |user| hash_row(0, user));
+        for run in self.acl.chunk_by(|a, b| a.0.first() == b.0.first()) {
+            let hashes = run.iter().map(|row| hash_row(digest, row));
+            digest = hashes.fold(digest, u64::wrapping_add);
+        }
+        RowsDigest(digest)
+    }
 }
 
 impl Database {
@@ -96,6 +120,8 @@ impl Database {
             acl_query,
             hashing: Hashing::new(config)?,
             timeout: config.timeout.get(),
+            recheck_interval: config.recheck_interval.get(),
+            recheck_spacing: Duration::from_secs(1).checked_div(u32::from(config.recheck_rate)),
             answered_at: Mutex::default(),
             latest_hash: Mutex::default(),
         }))
@@ -115,7 +141,8 @@ impl Database {
             return Ok(Answer::Pass);
         };
         let started = Instant::now();
-        match timeout(self.timeout, self.fetch(&lookup)).await {
+        let result = timeout(self.timeout, self.fetch(&lookup)).await;
+        match result.map(|fetched| fetched.or_else(ignore_data_exception)) {
             Ok(Ok(rows)) => {
                 *self.answered_at.lock() = Some(Instant::now());
                 self.interpret(&name, &login.tenancy, &rows)
@@ -128,6 +155,33 @@ impl Database {
                 let reason = format!("no response within {:?}", self.timeout);
                 Err(self.failure(reason, started))
             }
+        }
+    }
+
+    /// Runs the queries again for a connected client. A data exception is an error here, because
+    /// its values were valid, and another user's row may be the cause.
+    pub(crate) async fn recheck(&self, login: &Login) -> Result<RowsDigest, String> {
+        let Some(lookup) = self.lookup(login) else {
+            return Ok(Rows::default().digest());
+        };
+        match timeout(self.timeout, self.fetch(&lookup)).await {
+            Ok(Ok(rows)) => Ok(rows.digest()),
+            Ok(Err(error)) if is_data_exception(&error) => Err("a data exception".to_owned()),
+            Ok(Err(error)) => Err(describe(&error)),
+            Err(_) => Err(format!("no response within {:?}", self.timeout)),
+        }
+    }
+
+    /// Drops the credentials that [`Self::recheck`] does not need.
+    pub(crate) fn strip(&self, login: &mut Login) {
+        let uses = |field: Field| {
+            self.user_query.uses(field) || self.acl_query.iter().any(|query| query.uses(field))
+        };
+        if !uses(Field::UserName) {
+            login.user_name = None;
+        }
+        if !uses(Field::Password) {
+            login.password = None;
         }
     }
 
@@ -172,16 +226,7 @@ impl Database {
         if !result.as_ref().is_err_and(is_connection_lost) {
             self.pool.put_back(connection);
         }
-        match result {
-            // Any client can cause this, for example with a name that is not a UUID. The message
-            // would quote the value, which may be a password.
-            Err(error) if sqlstate_class(&error) == Some("22") => {
-                let code = error.code().map(SqlState::code);
-                tracing::debug!(code, "auth.postgres: data exception; the user is unknown");
-                Ok(Rows::default())
-            }
-            result => result,
-        }
+        result
     }
 
     fn classify(&self, error: &Error, started: Instant) -> Failure {
@@ -237,7 +282,7 @@ impl Database {
             let method = Method::Http(Box::new(grant));
             Ok(Some(Box::new(Principal { name, method })))
         });
-        Ok(Answer::Verify(hash, verdict))
+        Ok(Answer::Verify(hash, verdict, rows.digest()))
     }
 
     /// `column` is JSON, or empty if the query has no column `tenant`.
@@ -307,8 +352,20 @@ fn parse_rules(rows: &[Row]) -> Result<Vec<Rule>, &'static str> {
     rules.collect()
 }
 
-fn sqlstate_class(error: &Error) -> Option<&str> {
-    error.code()?.code().get(..2)
+/// The message of such an error quotes the value, which may be a password.
+fn is_data_exception(error: &Error) -> bool {
+    let code = error.code().map(SqlState::code);
+    code.is_some_and(|code| code.starts_with("22"))
+}
+
+/// Any client can cause one, for example with a name that is not a UUID.
+fn ignore_data_exception(error: Error) -> Result<Rows, Error> {
+    if !is_data_exception(&error) {
+        return Err(error);
+    }
+    let code = error.code().map(SqlState::code);
+    tracing::debug!(code, "auth.postgres: data exception; the user is unknown");
+    Ok(Rows::default())
 }
 
 /// Whether the error ends the connection: it comes from the socket, a pooler or a shutdown.

@@ -43,7 +43,7 @@ fn grant(
     superuser: &str,
     acl: &[[&str; 5]],
 ) -> Result<Grant, Refusal> {
-    let Answer::Verify(_, verdict) = answer(config, ["pencil", "", superuser, ""], acl) else {
+    let Answer::Verify(_, verdict, _) = answer(config, ["pencil", "", superuser, ""], acl) else {
         panic!("the password is not checked");
     };
     Ok(verdict?.unwrap().grant().unwrap().clone())
@@ -181,6 +181,23 @@ fn rows_become_rules_in_order() {
 }
 
 #[test]
+fn digest_ignores_only_an_order_that_decides_nothing() {
+    let digest = |hash: &str, acl: &[[&str; 2]]| {
+        let rows = Rows {
+            user: Some(row(&[hash])),
+            acl: acl.iter().map(|values| row(values)).collect(),
+        };
+        rows.digest()
+    };
+    let [a, b, denial] = [["allow", "a"], ["allow", "b"], ["deny", "#"]];
+    let original = digest("old", &[a, b, denial]);
+    assert_eq!(digest("old", &[b, a, denial]), original);
+    assert_ne!(digest("old", &[a, denial, b]), original);
+    assert_ne!(digest("old", &[a, denial]), original);
+    assert_ne!(digest("new", &[a, b, denial]), original);
+}
+
+#[test]
 fn bad_rule_refuses_all_but_a_superuser() {
     let long = "1".repeat(VALUE_LIMIT);
     for acl in [
@@ -218,7 +235,7 @@ fn slow_failure_is_a_stall_only_if_nothing_else_was_answered() {
 #[test]
 fn tenant_column_may_be_missing_but_not_empty() {
     let tenant_of = |config: &PostgresAuthConfig, column: &str| {
-        let Answer::Verify(_, verdict) = answer(config, ["pencil", "", "", column], &[]) else {
+        let Answer::Verify(_, verdict, _) = answer(config, ["pencil", "", "", column], &[]) else {
             panic!("the password is not checked");
         };
         verdict.map(|principal| principal.unwrap().name.tenant())
