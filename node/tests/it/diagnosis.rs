@@ -15,6 +15,7 @@ use serde_json::Value;
 use crate::support::assertions::{EXIT_USAGE, assert_contains};
 use crate::support::ca::TestCa;
 use crate::support::client::{Client, connect_v5, message, tcp_connect};
+use crate::support::mqtt::{publish_numbers, resume};
 use crate::support::node::Node;
 use crate::support::wait::{ensure, wait_for_listener, wait_until};
 
@@ -67,6 +68,26 @@ fn client_show_names_the_problem_of_each_broken_client() {
     for part in ["refused logins", "in-flight window", "not checked"] {
         assert_contains(output.expect_success(), part);
     }
+}
+
+#[test]
+fn backlog_of_an_unloaded_session_is_withheld_while_it_lacks_part_of_its_filter() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = vec!["mqtt.max_offline_sessions=0".to_owned()];
+    let node = Node::start_serving(dir.path(), "solo", settings);
+    node.cli("acl add allow --action all --topic open/#")
+        .expect_success();
+    let mut client = resume(node.mqtt_address(), "meter");
+    client.subscribe_to("#", QoS::AtLeastOnce);
+    client.disconnect();
+    publish_numbers(node.mqtt_address(), "open/a", 0..2);
+    // It never had a right to the rest of its filter.
+    expect_finding(&node, "meter", "messages_waiting", "2 messages");
+    node.cli("acl add deny --first --action subscribe --topic open/a")
+        .expect_success();
+    expect_finding(&node, "meter", "messages_withheld", "2 messages");
+    node.cli("acl remove 2 --yes").expect_success();
+    expect_finding(&node, "meter", "messages_waiting", "2 messages");
 }
 
 fn check_clients_that_never_got_in(node: &Node, tls_address: SocketAddr) {
