@@ -232,6 +232,29 @@ impl Policy {
         later.any(|rule| relation(rule, client, request, topic) == Relation::Covers)
     }
 
+    /// Like [`Self::is_revoked_after`] for any topic of `filter`, unless the right has returned.
+    pub fn is_still_revoked(
+        &self,
+        revision: Revision,
+        client: Client<'_>,
+        filter: &TopicFilter,
+        qos: QoS,
+    ) -> bool {
+        let request = Request::Receive { qos };
+        let pattern = plain(filter.pattern());
+        let permissions = self.permissions(client);
+        let mut later = self.revocations.later_than(client.tenant(), revision);
+        later.any(|rule| {
+            let revoked = match relation(rule, client, request, pattern) {
+                Relation::Disjoint => return false,
+                Relation::Overlaps => filter_of(rule, client),
+                Relation::Covers => None,
+            };
+            let topics = revoked.as_deref().unwrap_or(pattern);
+            permissions.receive(client, topics, None, qos).coverage != Coverage::All
+        })
+    }
+
     /// Whether the will that `author` registered under `client_id` may be published now.
     pub fn allows_will(
         &self,
@@ -401,13 +424,7 @@ impl Permissions {
         let topic = plain(topic);
         let mut rules = self.delivery_rules(client);
         let first = rules.find(|rule| relation(rule, client, request, topic) == Relation::Covers);
-        let filter = match first.map(|rule| &rule.topic) {
-            None | Some(RuleTopic::Any) => None,
-            Some(RuleTopic::Literal(template)) => Some(template.as_str().to_owned()),
-            Some(RuleTopic::Filter(template)) => template
-                .expand(client.placeholders(), false)
-                .map(String::from),
-        };
+        let filter = first.and_then(|rule| filter_of(rule, client));
         let depends_on_qos = self
             .delivery_rules(client)
             .any(|rule| rule.qos != QosSet::ALL);
@@ -538,6 +555,17 @@ fn narrowed(list: &RuleList, client: Client<'_>) -> RuleList {
         return Arc::clone(list);
     }
     Arc::new(list.iter().filter(is_relevant).cloned().collect())
+}
+
+/// The rule's topics for this client. `None` for all topics.
+fn filter_of(rule: &Rule, client: Client<'_>) -> Option<String> {
+    match &rule.topic {
+        RuleTopic::Any => None,
+        RuleTopic::Literal(template) => Some(template.as_str().to_owned()),
+        RuleTopic::Filter(template) => template
+            .expand(client.placeholders(), false)
+            .map(String::from),
+    }
 }
 
 #[inline]

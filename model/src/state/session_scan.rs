@@ -12,7 +12,7 @@ use crate::access::UserName;
 use crate::ids::{Digest, Offset, Revision, SessionId};
 use crate::packed::encoding::well_formed;
 use crate::session::client_id::ClientId;
-use crate::session::hold::{self, Hold};
+use crate::session::hold::{self, Hold, Withholding};
 use crate::session::reactor_cursor::ReactorCursors;
 use crate::session::reader_id::ReaderId;
 use crate::session::report::{SessionReport, SubscriptionSelector};
@@ -135,6 +135,11 @@ impl SessionsSnapshot {
             ReaderId::Session(client) => self.session(client)?.user,
             ReaderId::Group(filter) => self.groups.get(filter)?.user.clone(),
         }
+    }
+
+    pub fn withholding_of(&self, client: &ClientId) -> Option<Withholding> {
+        let PersistentSession { holds, login, .. } = self.session(client)?;
+        Some(Withholding { holds, login })
     }
 
     /// The position of every session in every shard.

@@ -70,6 +70,9 @@ pub(super) enum Query {
         client: String,
         addresses: Vec<IpAddr>,
     },
+    /// To a core: `Option<bool>`, whether a persistent session has lost a right to its stored
+    /// messages. `None` if that depends on its token or address.
+    HasLostRight { client: String },
     /// `SubscriberList`
     Subscribers(SubscriberQuery),
     /// To a core, for the sessions that no node holds: `SubscriberList`

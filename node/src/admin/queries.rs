@@ -9,7 +9,9 @@ use quorate_transport::KnownPeer;
 use super::caller::Caller;
 use super::local_node::LocalNode;
 use super::members::{Query, encode};
-use super::messaging::{clients, diagnosis, publish, routes, subscribers, trace, traffic};
+use super::messaging::{
+    clients, diagnosis, publish, routes, stored_rights, subscribers, trace, traffic,
+};
 use super::monitoring::{check, report, scrub};
 use super::objects::{births, roll_call, workers};
 use super::{config, drain, fault_tolerance, finder, safe_stop, tenant_usage};
@@ -34,6 +36,7 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
         | Query::FindClients(_)
         | Query::Disconnects { .. }
         | Query::ClientRecords { .. }
+        | Query::HasLostRight { .. }
         | Query::Subscribers(_)
         | Query::UnownedSubscribers(_)
         | Query::ConsumerWithoutRight { .. }
@@ -139,6 +142,9 @@ async fn answer_in_tenant(node: &LocalNode, tenant: TenantId, query: Query) -> B
         }
         Query::ClientRecords { client, addresses } => {
             encode(&diagnosis::local_records(node, tenant, &client, &addresses).await)
+        }
+        Query::HasLostRight { client } => {
+            encode(&stored_rights::has_lost_right(node, tenant, &client).await)
         }
         Query::Subscribers(query) => {
             encode(&subscribers::local_subscribers(node, tenant, &query).await)

@@ -7,6 +7,7 @@ pub(super) mod publish;
 pub(super) mod retained;
 pub(super) mod routes;
 mod sessions;
+pub(super) mod stored_rights;
 pub(super) mod subscribers;
 pub(super) mod trace;
 pub(super) mod traffic;

@@ -1,6 +1,5 @@
 //! Persistent sessions: `/api/v1/sessions`. They are fetched from a core.
 
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use axum::Json;
@@ -11,7 +10,7 @@ use quorate_admin::api::{
     Problem, SessionTransfer, SessionsDropped, TenantParam,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
-use quorate_model::access::{Client, Coverage, Method, Policy, Principal, UserName};
+use quorate_model::access::{Coverage, UserName};
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::object::subscribed_filter;
@@ -23,11 +22,11 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
-use quorate_model::topic::filter::TopicFilter;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 use utoipa_axum::routes;
 
+use super::stored_rights::StoredRights;
 use super::subscribers::stored_subscription_info;
 use crate::admin::access::{blocking, check_plain, confirm, current_policy, try_again};
 use crate::admin::caller::Caller;
@@ -301,10 +300,12 @@ async fn unreadable_backlog(
         if previous.as_ref() == Some(&user) {
             return Ok(None);
         }
+        let old = StoredRights::new(&policy, &client, previous.as_ref());
+        let new = StoredRights::new(&policy, &client, Some(&user));
         let mut filters = sessions.positions(&reader, 0).map(|(filter, _)| filter);
         Ok(filters.find(|filter| {
-            coverage(&policy, &client, Some(&user), filter) != Coverage::All
-                && coverage(&policy, &client, previous.as_ref(), filter) != Coverage::None
+            new.subscribe(filter, QoS::AtLeastOnce) != Coverage::All
+                && old.subscribe(filter, QoS::AtLeastOnce) != Coverage::None
         }))
     });
     let Some(filter) = denied.await? else {
@@ -317,31 +318,6 @@ async fn unreadable_backlog(
             format!("the new user may not receive all of `{filter}`, and misses up to {messages}")
         },
     ))
-}
-
-/// How much of `filter` the stored rules allow. The client's address and token are unknown.
-fn coverage(
-    policy: &Policy,
-    id: &ClientId,
-    user: Option<&UserName>,
-    filter: &TopicFilter,
-) -> Coverage {
-    let principal = user.map(|name| Principal {
-        name: name.clone(),
-        method: match policy.user(name) {
-            Some(stored) => Method::Password(stored.password.clone()),
-            None => Method::Certificate,
-        },
-    });
-    let client = Client {
-        principal: principal.as_ref(),
-        id: id.as_str(),
-        address: Ipv4Addr::UNSPECIFIED.into(),
-    };
-    let permissions = policy.permissions(client);
-    permissions
-        .subscribe(client, filter, QoS::AtLeastOnce)
-        .coverage
 }
 
 /// The returned page has no `next`; a caller that paginates sets it.

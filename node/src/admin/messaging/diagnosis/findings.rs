@@ -41,6 +41,8 @@ pub(super) struct Evidence {
     /// Present if a node owns the client ID.
     pub(super) held: Option<ClientInfo>,
     pub(super) stored: Option<PersistentSessionInfo>,
+    /// Whether an offline client has lost a right to part of a stored subscription, if that is known.
+    pub(super) has_lost_right: Option<bool>,
     /// Why `held` or `stored` could not be looked up.
     pub(super) lookup_error: Option<String>,
     /// Newest first, including refusals.
@@ -88,7 +90,7 @@ impl Evidence {
         }
     }
 
-    fn connection(&self) -> Option<&SessionInfo> {
+    pub(super) fn connection(&self) -> Option<&SessionInfo> {
         self.session().filter(|session| session.connected)
     }
 
@@ -361,9 +363,10 @@ impl Evidence {
             return None;
         }
         let (subscriptions, _) = self.subscriptions().unwrap_or_default();
-        let is_denied = subscriptions
-            .iter()
-            .any(|entry| entry.stored && entry.allowed == Some(false));
+        let is_denied = self.has_lost_right == Some(true)
+            || subscriptions
+                .iter()
+                .any(|entry| entry.stored && entry.allowed == Some(false));
         if is_denied && self.connection().is_none() {
             let summary = format!(
                 "{} waiting; those that it may no longer receive are withheld",
@@ -448,6 +451,9 @@ impl Evidence {
             }
             if self.session().is_none() {
                 add("the rights to its subscriptions: no node reported its session");
+            }
+            if self.connection().is_none() && self.has_lost_right.is_none() {
+                add("whether part of its backlog is withheld: its token or address may decide");
             }
             add("messages that expired in its backlog: they are not recorded by client");
         }

@@ -103,6 +103,11 @@ async fn diagnose_client(
         None => known_addresses(evidence.session(), &evidence.disconnects),
     };
     evidence.bans = active_bans(&node, client, &evidence)?;
+    if evidence.stored.is_some() && evidence.connection().is_none() {
+        let query = Query::HasLostRight { client: id.clone() }.in_tenant(tenant);
+        let response = Box::pin(node.members.ask_any_core::<Option<bool>>(&query)).await;
+        evidence.has_lost_right = response.ok().flatten();
+    }
 
     let query = Query::ClientRecords {
         client: id.clone(),
