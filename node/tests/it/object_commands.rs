@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::support::assertions::{EXIT_CONFIG, EXIT_USAGE, assert_contains};
 use crate::support::client::{connect_v5, message};
 use crate::support::command::{CommandOutput, run, words};
+use crate::support::mqtt::resume;
 use crate::support::node::Node;
 use crate::support::wait::{wait_for_text, wait_for_value};
 
@@ -384,4 +385,27 @@ fn queue_asks_before_it_gets_a_topic_that_its_consumer_is_denied() {
     let widening = "queue update jobs -t jobs/a -t secret";
     assert_fails(&node, widening, "\"worker\" may not subscribe");
     worker.expect_nothing_pending();
+}
+
+#[test]
+fn queue_asks_before_it_gets_a_topic_that_an_unloaded_consumer_is_denied() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = vec!["mqtt.max_offline_sessions=0".to_owned()];
+    let node = Node::start_serving(dir.path(), "single", settings);
+    for line in [
+        "queue create jobs -t jobs/a",
+        "acl add allow --action subscribe --topic $queue/jobs",
+        "acl add allow --action subscribe --topic jobs/#",
+    ] {
+        stdout(&node, line);
+    }
+    let mut worker = resume(node.mqtt_address(), "worker");
+    worker.subscribe_to("$queue/jobs/#", QoS::AtLeastOnce);
+    worker.disconnect();
+    wait_for_text(&["no node reported its session"], || {
+        Ok(node.cli("client show worker --json").stdout)
+    });
+    stdout(&node, "queue update jobs -t jobs/a -t jobs/b");
+    let widening = "queue update jobs -t jobs/a -t secret";
+    assert_fails(&node, widening, "\"worker\" may not subscribe");
 }
