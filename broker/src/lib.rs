@@ -49,9 +49,9 @@ pub use quorate_listener::{
     CertificateError, Expiry, ListenerError, MemoryStream, authority_key_hashes,
 };
 pub use runtime::{
-    Broker, BrokerAdmin, ClientLoad, ClientReport, Configurator, Consequences, Examination,
-    GroupLoad, ListenerReport, Monitor, Obstacle, StartError, SteppedBroker, SteppedHandle,
-    SteppedReactor, SubscriptionReport,
+    Broker, BrokerAdmin, ClientLoad, ClientReport, Configurator, Consequences, ConsumerCheck,
+    Examination, GroupLoad, ListenerReport, Monitor, Obstacle, StartError, SteppedBroker,
+    SteppedHandle, SteppedReactor, SubscriptionReport,
 };
 pub use state::tenant_traffic::TenantRates;
 pub use telemetry::descriptors::Descriptors;

@@ -13,6 +13,7 @@ use quorate_conf::ListenerId;
 use quorate_listener::{Expiry, ReloadableTls};
 use quorate_model::access::{Coverage, UserName, WillAuthor};
 use quorate_model::ids::{Epoch, NodeId, ObjectId, TenantId, Timestamp};
+use quorate_model::object::ObjectFilter;
 use quorate_model::retained::{QoS, RetainedOwner};
 use quorate_model::session::Subscription;
 use quorate_model::session::client_id::ClientId;
@@ -118,6 +119,16 @@ pub struct SubscriptionReport {
     pub is_persistent: bool,
     /// Whether the ACL rules let the client receive the queried topic, or any topic of the filter.
     pub is_allowed: bool,
+}
+
+/// Whether the consumers of a queue can take its new topics.
+#[derive(Debug)]
+pub enum ConsumerCheck {
+    AllFit,
+    /// This subscription is served now, but its filter or its client's rights are too narrow.
+    Unfit(ClientId, TopicFilter),
+    /// There are too many subscriptions to check them all.
+    TooMany,
 }
 
 impl BrokerAdmin {
@@ -367,16 +378,18 @@ impl BrokerAdmin {
         )
     }
 
-    /// Finds a consumer of a queue that would lose its right to it if the queue captured `topics`.
-    pub async fn consumer_without_right(
+    /// Finds a consumer of a queue that would be cut off from it if it captured `topics`.
+    pub async fn check_consumers(
         &self,
         queue: SubscriptionSelector,
         topics: Vec<TopicFilter>,
-    ) -> Option<ClientId> {
-        let found = self
-            .inspect(move |tables| tables.consumer_without_right(&queue, &topics))
+    ) -> ConsumerCheck {
+        let checks = self
+            .inspect(move |tables| tables.check_consumers(&queue, &topics))
             .await;
-        found.into_iter().flatten().next()
+        let mut checks = checks.into_iter();
+        let failed = checks.find(|check| !matches!(check, ConsumerCheck::AllFit));
+        failed.unwrap_or(ConsumerCheck::AllFit)
     }
 
     /// Reports on the `limit` connected clients of `tenant` with the highest `measure` above 0, in
@@ -744,22 +757,22 @@ impl Tables<'_> {
         (reports.take(limit).collect(), total)
     }
 
-    fn consumer_without_right(
+    fn check_consumers(
         &self,
         queue: &SubscriptionSelector,
         topics: &[TopicFilter],
-    ) -> Option<ClientId> {
+    ) -> ConsumerCheck {
         let mut addresses = BTreeSet::new();
         self.shared.router.read().for_each_selected(queue, |addr| {
-            if addr.reactor == self.reactor && addresses.len() < MAX_SCANNED_FILTERS {
+            if addr.reactor == self.reactor && addresses.len() <= MAX_SCANNED_FILTERS {
                 addresses.insert(addr);
             }
         });
-        let filters = addresses.into_iter().flat_map(|addr| {
-            let filters = self.sessions[addr.session].filters.iter();
+        let mut filters = addresses.into_iter().flat_map(|addr| {
+            let filters = self.sessions[addr.session].filters.for_objects();
             filters.map(move |filter| (addr, filter))
         });
-        let scanned = filters.take(MAX_SCANNED_FILTERS);
+        let scanned = filters.by_ref().take(MAX_SCANNED_FILTERS);
         for (addr, filter) in scanned.filter(|(_, filter)| queue.selects(filter)) {
             let Some(subscription) = self.shared.router.read().subscription(addr, filter) else {
                 continue;
@@ -770,13 +783,17 @@ impl Tables<'_> {
             let is_denied = |topics: &TopicFilter| {
                 entry.access.coverage(client, topics.as_str(), None, qos) != Coverage::All
             };
-            if topics.iter().any(is_denied)
-                && objects::resolve(entry, filter, qos, self.shared).is_ok()
-            {
-                return Some(client.clone());
+            let parsed = ObjectFilter::parse(client.tenant(), filter.as_str());
+            let is_too_narrow = parsed.is_ok_and(|parsed| !parsed.covers(topics));
+            let is_unfit = is_too_narrow || topics.iter().any(is_denied);
+            if is_unfit && objects::resolve(entry, filter, qos, self.shared).is_ok() {
+                return ConsumerCheck::Unfit(client.clone(), filter.clone());
             }
         }
-        None
+        match filters.next() {
+            Some(_) => ConsumerCheck::TooMany,
+            None => ConsumerCheck::AllFit,
+        }
     }
 
     /// `topics` is the topic or pattern for which the ACL rules are checked.

@@ -24,7 +24,8 @@ mod reactor;
 mod stepped;
 
 pub use admin::{
-    BrokerAdmin, ClientLoad, ClientReport, GroupLoad, ListenerReport, SubscriptionReport,
+    BrokerAdmin, ClientLoad, ClientReport, ConsumerCheck, GroupLoad, ListenerReport,
+    SubscriptionReport,
 };
 pub use configurator::{Configurator, Consequences, StartError};
 pub use examination::{Examination, Obstacle};

@@ -128,6 +128,16 @@ impl ObjectFilter {
             delivery_topic: DeliveryTopic::Subscribed,
         })
     }
+
+    /// Whether it selects every message of an object that captures these topics.
+    pub fn covers(&self, captured: &[TopicFilter]) -> bool {
+        let Some(topics) = &self.topics else {
+            return true;
+        };
+        // Behind a prefix, `#` matches the topics that start with `$` too.
+        let selects_all = self.delivery_topic == DeliveryTopic::Subscribed && topics.plain() == "#";
+        selects_all || captured.iter().all(|captured| topics.covers(captured))
+    }
 }
 
 /// The filter under which a subscription is kept. `$share/queue:NAME/FILTER` becomes

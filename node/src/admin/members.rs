@@ -77,8 +77,8 @@ pub(super) enum Query {
     Subscribers(SubscriberQuery),
     /// To a core, for the sessions that no node holds: `SubscriberList`
     UnownedSubscribers(SubscriberQuery),
-    /// `Option<String>`, a consumer of `$queue/NAME` that has no right to all of `topics`
-    ConsumerWithoutRight { queue: String, topics: Vec<String> },
+    /// `Option<UnfitConsumer>`, a consumer of `$queue/NAME` that cannot take all of `topics`
+    UnfitConsumer { queue: String, topics: Vec<String> },
     /// `Vec<u64>`, the number of members of each group
     GroupMembers(Vec<String>),
     /// `Vec<NodeGroupLoad>`, for each group

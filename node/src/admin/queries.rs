@@ -13,7 +13,7 @@ use super::messaging::{
     clients, diagnosis, publish, routes, stored_rights, subscribers, trace, traffic,
 };
 use super::monitoring::{check, report, scrub};
-use super::objects::{births, roll_call, workers};
+use super::objects::{births, consumers, roll_call, workers};
 use super::{config, drain, fault_tolerance, finder, safe_stop, tenant_usage};
 
 /// Returns an empty response for a malformed or forbidden query. `from` is `None` for this node.
@@ -39,7 +39,7 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
         | Query::HasLostRight { .. }
         | Query::Subscribers(_)
         | Query::UnownedSubscribers(_)
-        | Query::ConsumerWithoutRight { .. }
+        | Query::UnfitConsumer { .. }
         | Query::GroupMembers(_)
         | Query::GroupLoads(_)
         | Query::GroupBacklogs(_)
@@ -152,8 +152,8 @@ async fn answer_in_tenant(node: &LocalNode, tenant: TenantId, query: Query) -> B
         Query::UnownedSubscribers(query) => {
             encode(&subscribers::unowned_subscribers(node, tenant, &query).await)
         }
-        Query::ConsumerWithoutRight { queue, topics } => {
-            encode(&subscribers::consumer_without_right(node, tenant, &queue, &topics).await)
+        Query::UnfitConsumer { queue, topics } => {
+            encode(&consumers::find_local(node, tenant, &queue, &topics).await)
         }
         Query::GroupMembers(groups) => encode(&routes::local_member_counts(node, tenant, &groups)),
         Query::GroupLoads(groups) => {

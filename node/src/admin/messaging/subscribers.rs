@@ -41,7 +41,7 @@ async fn list_subscribers(
     all_subscribers(&node, scope.tenant, query).await.map(Json)
 }
 
-pub(in crate::admin) async fn all_subscribers(
+async fn all_subscribers(
     node: &LocalNode,
     tenant: TenantId,
     query: SubscriberQuery,
@@ -104,21 +104,6 @@ pub(in crate::admin) async fn local_subscribers(
         total: total as u64,
         unreachable: Vec::new(),
     })
-}
-
-/// Serves `Query::ConsumerWithoutRight`.
-pub(in crate::admin) async fn consumer_without_right(
-    node: &LocalNode,
-    tenant: TenantId,
-    queue: &str,
-    topics: &[String],
-) -> Result<Option<String>, Problem> {
-    let parse = |plain: &str| TopicFilter::in_tenant(tenant, plain).map_err(Problem::usage);
-    let queue = SubscriptionSelector::Exactly(stored_filter(parse(queue)?));
-    let topics = topics.iter().map(|plain| parse(plain));
-    let topics = topics.collect::<Result<Vec<_>, _>>()?;
-    let found = node.broker()?.consumer_without_right(queue, topics).await;
-    Ok(found.map(|client| client.plain().to_owned()))
 }
 
 pub(in crate::admin) async fn unowned_subscribers(

@@ -4,28 +4,23 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::try_join_all;
-use quorate_admin::PageRequest;
-use quorate_admin::api::{Problem, SubscriberQuery};
+use quorate_admin::api::Problem;
 use quorate_model::ids::{ObjectId, Offset, TenantId, Timestamp};
 use quorate_model::message_log::objects::{
     Amount, ListRequest, ObjectRequest, ObjectResponse, ObjectSizes, ObjectStats, PendingAction,
     Selection,
 };
 use quorate_model::object::{
-    Catalog, CatalogCommand, DeliveryTopic, Object, ObjectFilter, ObjectKind, ObjectSpec, Overflow,
-    PartitionOffset, StreamStart, stored_filter,
+    Catalog, CatalogCommand, Object, ObjectKind, ObjectSpec, Overflow, PartitionOffset, StreamStart,
 };
-use quorate_model::topic::filter::TopicFilter;
-use quorate_model::topic::reserved::QUEUE_PREFIX;
 use tokio::time::timeout;
 
+use super::consumers;
 use super::declarations::Change;
 use super::edits::Backlog;
 use super::messages::{self, malformed_response};
 use crate::admin::discard::{Loss, uncounted};
 use crate::admin::local_node::LocalNode;
-use crate::admin::members::Query;
-use crate::admin::messaging::subscribers::all_subscribers;
 
 const COUNT_TIME_LIMIT: Duration = Duration::from_secs(3);
 
@@ -57,10 +52,8 @@ pub(super) async fn of_changes(
             total.include(loss);
             if let Some(spec) = new
                 && spec.kind() == ObjectKind::Queue
-                && spec.topics != object.spec.topics
             {
-                total.include(of_consumers(node, object, spec).await?);
-                total.include(of_rights(node, object, spec).boxed().await);
+                total.include(consumers::of_new_topics(node, object, spec).boxed().await?);
             }
         }
     }
@@ -173,72 +166,6 @@ fn beyond(held: Amount, max_bytes: u64) -> u64 {
     }
     let share = (held.bytes - max_bytes) as f64 / held.bytes as f64;
     (held.messages as f64 * share).ceil() as u64
-}
-
-/// Finds a consumer whose filter would no longer cover the queue's topics.
-async fn of_consumers(node: &LocalNode, queue: &Object, new: &ObjectSpec) -> Result<Loss, Problem> {
-    let topic = format!("{QUEUE_PREFIX}{}", queue.name.plain());
-    let tenant = queue.name.tenant();
-    let query = SubscriberQuery {
-        topic: None,
-        filter: Some(topic.clone()),
-        limit: Some(PageRequest::MAX_LIMIT),
-    };
-    let list = all_subscribers(node, tenant, query).boxed().await?;
-    for consumer in list.subscribers {
-        let filter = consumer.subscription.filter;
-        if is_too_narrow(tenant, &filter, new) && !is_too_narrow(tenant, &filter, &queue.spec) {
-            return Ok(Loss::of_service(format!(
-                "{filter:?} does not cover the new topics, so consumers such as {:?} are \
-                 disconnected and refused until they subscribe to `{topic}/#`",
-                consumer.client
-            )));
-        }
-    }
-    Ok(Loss::default())
-}
-
-/// Finds a consumer that has no right to the queue's new topics. Only its own node can tell, because
-/// its rules may have come with its token.
-async fn of_rights(node: &LocalNode, queue: &Object, new: &ObjectSpec) -> Loss {
-    let topics = new.topics.iter().map(|topics| topics.plain().into_owned());
-    let query = Query::ConsumerWithoutRight {
-        queue: format!("{QUEUE_PREFIX}{}", queue.name.plain()),
-        topics: topics.collect(),
-    };
-    let query = query.in_tenant(queue.name.tenant());
-    let members = &node.members;
-    let responses = members
-        .ask_all::<Option<String>>(members.serving(), |_| query.clone())
-        .await;
-    let found = responses
-        .received
-        .into_iter()
-        .find_map(|(_, client)| client);
-    let Some(client) = found else {
-        return Loss::default();
-    };
-    Loss::of_service(format!(
-        "consumers such as {client:?} may not subscribe to all of the new topics, so they are \
-         disconnected and refused until their ACL rules allow that"
-    ))
-}
-
-fn is_too_narrow(tenant: TenantId, subscribed: &str, queue: &ObjectSpec) -> bool {
-    let Ok(stored) = TopicFilter::new(subscribed).map(stored_filter) else {
-        return false;
-    };
-    let Ok(ObjectFilter {
-        topics: Some(topics),
-        delivery_topic,
-        ..
-    }) = ObjectFilter::parse(tenant, stored.as_str())
-    else {
-        return false;
-    };
-    // Behind a prefix, `#` matches the topics that start with `$` too.
-    let selects_all = delivery_topic == DeliveryTopic::Subscribed && topics.plain() == "#";
-    !selects_all && !queue.topics.iter().all(|captured| topics.covers(captured))
 }
 
 /// The size above which the object drops messages.

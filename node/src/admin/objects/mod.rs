@@ -12,6 +12,7 @@
 //! - `held_back`: counts the delayed messages that a change of rights holds back.
 //! - `edits`: lets a sink's waiting messages keep their rule, and previews an edit on them.
 //! - `loss`: counts the messages that a change would discard.
+//! - `consumers`: finds those that new topics would cut off from their queue.
 //! - `messages`: reads and changes the object shards.
 //! - `audience`: which objects a caller sees, and how it names their publishers.
 //! - `publishers`: describes an object's largest publishers, and the commands that stop them.
@@ -22,6 +23,7 @@ pub(super) mod audience;
 pub(super) mod births;
 mod bulk;
 mod catalog;
+pub(super) mod consumers;
 pub(super) mod declarations;
 pub(super) mod delayed;
 mod edits;
