@@ -421,7 +421,7 @@ impl Workers {
         Ok(())
     }
 
-    /// Keeps as many requests in progress as the backend allows. One of them may be a recheck, which
+    /// Keeps as many requests in progress as the backend allows. One of them may be a recheck. It
     /// does not wait in the queue, so that no flood of logins keeps a client's former rights alive.
     async fn serve_backend_queue(self: Arc<Self>, kind: BackendKind) {
         let slot = self.slot(kind);

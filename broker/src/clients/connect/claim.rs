@@ -902,7 +902,7 @@ impl ClaimHandler<'_> {
         Some(session)
     }
 
-    /// If the new connection may have other rights than the previous one, has the cluster store that.
+    /// Has the cluster store that the new connection may have other rights than the previous one.
     fn record_login(&mut self, session: SessionKey, stored_since: Revision) {
         let entry = &mut self.sessions[session];
         let Some(persistent) = &mut entry.persistent else {

@@ -361,8 +361,8 @@ impl PersistentSession {
         self.withheld.get_or_insert_with(empty)
     }
 
-    /// Records the login of the `claim` that has attached a connection. `stored_since` is later than
-    /// the session knows if that has changed its user. Returns whether a checkpoint is needed.
+    /// Records the login of the `claim` that has attached a connection. `stored_since` is later
+    /// than the session knows if that has changed its user. Returns whether a checkpoint is needed.
     pub(crate) fn set_login(
         &mut self,
         fingerprint: u64,

@@ -41,7 +41,7 @@ pub(super) struct Evidence {
     /// Present if a node owns the client ID.
     pub(super) held: Option<ClientInfo>,
     pub(super) stored: Option<PersistentSessionInfo>,
-    /// Whether an offline client has lost a right to part of a stored subscription, if that is known.
+    /// Whether an offline client has lost a right to part of a stored subscription, if known.
     pub(super) has_lost_right: Option<bool>,
     /// Why `held` or `stored` could not be looked up.
     pub(super) lookup_error: Option<String>,
