@@ -331,6 +331,7 @@ mod tests {
     use quorate_model::message_log::MessageId;
 
     use super::*;
+    use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
     use crate::runtime::fixture::{Fixture, message};
 
     const LOCAL: Path = Path::Live {
@@ -392,5 +393,52 @@ mod tests {
         assert!(contests.bytes < MAX_BYTES + 2 * CONTEST_BYTES);
         while contests.take_due(MonotonicTime::NEVER).is_some() {}
         assert_eq!(contests.bytes, 0);
+    }
+
+    /// Delivers `copies` on each of many topics, between and after the two copies of a bystander,
+    /// whose subscriber is the first session. `ends` returns a topic's publisher and session.
+    #[track_caller]
+    fn assert_flood_spares_bystander(copies: &[Path], ends: fn(usize) -> (u64, usize)) {
+        const TOPICS: usize = 3 * RECENT_TOPICS;
+        let mut fixture = Fixture::new();
+        let sessions: Vec<_> = (0..3).map(|id| fixture.session(&id.to_string())).collect();
+        let mut delivery = LocalDelivery::new(fixture.turn.reactor(), 1);
+        let mut handler = DeliveryHandler {
+            shared: &fixture.shared,
+            turn: &mut fixture.turn,
+            connections: &mut fixture.connections,
+            sessions: &mut fixture.sessions,
+            delivery: &mut delivery,
+        };
+        let mut deliver = |topic: &str, path: Path, (publisher, session): (u64, usize)| {
+            let mut message = retained(QoS::AtMostOnce);
+            message.topic = topic;
+            message.meta.publisher = Some(ClientHash(publisher));
+            handler.track_retained(&message, path, [sessions[session]]);
+        };
+        for (round, path) in [LOCAL, PEER].into_iter().enumerate() {
+            deliver("bystander", path, (0, 0));
+            for number in round * TOPICS..(round + 1) * TOPICS {
+                let topic = number.to_string();
+                for copy in copies {
+                    deliver(&topic, *copy, ends(number));
+                }
+            }
+        }
+        let mut due = std::iter::from_fn(|| delivery.contests().take_due(MonotonicTime::NEVER));
+        let contest = due.find(|contest| contest.topic.as_str() == "bystander");
+        let contest = contest.expect("the bystander's topic is not contested");
+        assert_eq!(contest.writers.len(), 2);
+        assert!(contest.last_copies.contains_key(&sessions[0]));
+    }
+
+    #[test]
+    fn publisher_of_many_contested_topics_displaces_only_its_own() {
+        assert_flood_spares_bystander(&[LOCAL, PEER], |number| (1, number % 3));
+    }
+
+    #[test]
+    fn subscriber_of_many_retained_topics_displaces_only_its_own() {
+        assert_flood_spares_bystander(&[REPLAY], |number| (1 + number as u64, 1));
     }
 }
