@@ -16,6 +16,7 @@ use quorate_model::topic::name::TopicName;
 use quorate_mqtt::message::{MessageRef, SessionNumber};
 use quorate_mqtt::time::MonotonicTime;
 
+use super::contest_shares::{Audience, Cause, Selection};
 use crate::internode::proposals::Writer;
 use crate::state::mailbox::Path;
 use crate::state::turn::{Timer, Turn};
@@ -25,19 +26,24 @@ use crate::util::ids::{SessionHandle, SessionKey};
 /// A contest is reviewed once neither a copy nor a commit has touched its topic for this long. By
 /// then, the copy of the last commit has normally arrived.
 const QUIET_MS: u64 = 128;
-/// The sources of at least this many topics are remembered, and at most of twice as many.
+/// The most topics in each table of histories.
 const RECENT_TOPICS: usize = 16_384;
-/// Beyond this, no contest is opened and no subscriber added to one.
+/// A history is not spared once its topic has had no copy for this long.
+const MAX_SPARED_MS: u64 = 60_000;
+/// At this size, contests are dropped down to `KEPT_BYTES`, which is also the limit for each one.
 const MAX_BYTES: usize = 16 * 1024 * 1024;
+const KEPT_BYTES: usize = MAX_BYTES / 4 * 3;
 /// The approximate memory of a contest without its topic, and of each of its subscribers.
 const CONTEST_BYTES: usize = 512;
 const SUBSCRIBER_BYTES: usize = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct Contests {
-    /// Two generations of the topics that have had a copy. Neither is iterated.
+    /// Two generations of the topics that have had a copy. A topic is in at most one table.
     recent: HashMap<TopicHash, History, RandomState>,
     older: HashMap<TopicHash, History, RandomState>,
+    /// What a `Selection` has kept of the earlier generations, so that no flood ends a history.
+    spared: HashMap<TopicHash, History, RandomState>,
     open: HashMap<TopicHash, Contest, RandomState>,
     /// Each open contest once, with the time of its next review, in that order.
     reviews: VecDeque<(MonotonicTime, TopicHash)>,
@@ -51,12 +57,13 @@ pub(crate) struct Contests {
 struct TopicHash(u64);
 
 /// The last sources of a topic. A subscription is either live or logged, and sees only its own.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct History {
     live: Option<Source>,
     logged: Option<Source>,
     /// Whether the last copy was empty.
     is_cleared: bool,
+    cause: Cause,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +94,7 @@ pub(crate) struct Contest {
     pub(crate) touched_at: MonotonicTime,
     pub(crate) last_copies: BTreeMap<SessionKey, (SessionNumber, LastCopy)>,
     sources: Sources,
+    cause: Cause,
     /// A stored message comes once for each recipient, but is hashed only for the first.
     hashed: Option<(Path, u64)>,
 }
@@ -192,6 +200,7 @@ impl Contests {
         &mut self,
         message: &MessageRef<'_>,
         path: Path,
+        audience: Audience,
         turn: &mut Turn,
     ) -> Option<ContestedCopy> {
         let topic = TopicHash(self.hasher.hash_one(message.topic));
@@ -202,7 +211,14 @@ impl Contests {
             Path::Logged(..) => (false, true),
             Path::Replay(_) => (true, true),
         };
-        let history = self.history(topic);
+        let cause = Cause {
+            audience,
+            publisher: message.meta.publisher.map(|client| client.0),
+            last_copy_at: turn.now(),
+        };
+        let history = self.history(topic, cause);
+        history.cause.add(cause);
+        let cause = history.cause;
         let was_cleared = mem::replace(&mut history.is_cleared, message.payload.is_empty());
         let mut previous = [None; 2];
         if is_live {
@@ -215,9 +231,10 @@ impl Contests {
         // A replay waits for the copies before it, so it is never late itself.
         let is_contested = source != Source::Replay && previous.clone().any(|last| last != source);
         if is_contested && !self.open.contains_key(&topic) {
-            self.open_contest(topic, message.topic, turn);
+            self.open_contest(topic, message.topic, cause, turn);
         }
         let contest = self.open.get_mut(&topic)?;
+        contest.cause.add(cause);
         for source in previous.chain([source]) {
             contest.add_source(source);
         }
@@ -238,20 +255,53 @@ impl Contests {
         Some(ContestedCopy { topic, last_copy })
     }
 
-    fn history(&mut self, topic: TopicHash) -> &mut History {
+    /// Returns the topic's history, which is created for `cause` if there is none.
+    fn history(&mut self, topic: TopicHash, cause: Cause) -> &mut History {
         if self.recent.len() >= RECENT_TOPICS {
-            mem::swap(&mut self.recent, &mut self.older);
-            self.recent.clear();
+            self.start_generation(cause.last_copy_at);
         }
-        let older = &self.older;
-        let entry = self.recent.entry(topic);
-        entry.or_insert_with(|| older.get(&topic).copied().unwrap_or_default())
+        self.recent.entry(topic).or_insert_with(|| {
+            let older = self.older.remove(&topic);
+            let known = older.or_else(|| self.spared.remove(&topic));
+            known.unwrap_or(History {
+                live: None,
+                logged: None,
+                is_cleared: false,
+                cause,
+            })
+        })
     }
 
-    fn open_contest(&mut self, hash: TopicHash, topic: &str, turn: &mut Turn) {
-        if self.bytes >= MAX_BYTES {
+    #[cold]
+    fn start_generation(&mut self, now: MonotonicTime) {
+        let is_fresh = |cause: Cause| now < cause.last_copy_at.plus_millis(MAX_SPARED_MS);
+        let candidates = self.older.values().chain(self.spared.values());
+        let fresh = candidates.filter(|history| is_fresh(history.cause));
+        let selection = Selection::new(fresh.map(|history| (history.cause, 1)), RECENT_TOPICS);
+        let is_spared = |cause: Cause| is_fresh(cause) && selection.keeps(cause);
+        let candidates = self.older.drain().chain(mem::take(&mut self.spared));
+        self.spared = candidates
+            .filter(|(_, history)| is_spared(history.cause))
+            .collect();
+        mem::swap(&mut self.recent, &mut self.older);
+    }
+
+    fn make_room(&mut self) {
+        if self.bytes < MAX_BYTES {
             return;
         }
+        let contests = self.open.values();
+        let entries = contests.map(|contest| (contest.cause, contest.bytes()));
+        let selection = Selection::new(entries, KEPT_BYTES);
+        self.open
+            .retain(|_, contest| selection.keeps(contest.cause));
+        self.reviews
+            .retain(|(_, hash)| self.open.contains_key(hash));
+        self.bytes = self.open.values().map(Contest::bytes).sum();
+    }
+
+    fn open_contest(&mut self, hash: TopicHash, topic: &str, cause: Cause, turn: &mut Turn) {
+        self.make_room();
         let Ok(topic) = TopicName::stored(topic) else {
             return;
         };
@@ -264,6 +314,7 @@ impl Contests {
             touched_at: turn.now(),
             last_copies: BTreeMap::new(),
             sources: Sources::None,
+            cause,
             hashed: None,
         };
         self.insert(hash, contest, turn);
@@ -293,9 +344,10 @@ impl Contests {
         let last_copy = (session.number, copy.last_copy);
         if let Some(known) = contest.last_copies.get_mut(&session.key) {
             *known = last_copy;
-        } else if self.bytes < MAX_BYTES {
+        } else if contest.bytes() + SUBSCRIBER_BYTES <= KEPT_BYTES {
             contest.last_copies.insert(session.key, last_copy);
             self.bytes += SUBSCRIBER_BYTES;
+            self.make_room();
         }
     }
 
@@ -349,6 +401,10 @@ mod tests {
     const LOGGED: Path = Path::Logged(ID, Revision::new(1));
     const REPLAY: Path = Path::Replay(Revision::new(1));
 
+    fn audience() -> Audience {
+        Audience::of([SessionKey(0)].into_iter()).unwrap()
+    }
+
     fn retained(qos: QoS) -> MessageRef<'static> {
         let mut message = message(qos, b"x");
         message.meta.retain = true;
@@ -371,7 +427,7 @@ mod tests {
             let turn = &mut Fixture::new().turn;
             let mut contests = Contests::default();
             for (path, qos) in copies {
-                contests.observe(&retained(*qos), *path, turn);
+                contests.observe(&retained(*qos), *path, audience(), turn);
             }
             assert_eq!(!contests.open.is_empty(), is_contested, "{copies:?}");
         }
@@ -386,10 +442,11 @@ mod tests {
             let mut message = retained(QoS::AtMostOnce);
             message.topic = &topic;
             for path in [LOCAL, PEER] {
-                contests.observe(&message, path, turn);
+                contests.observe(&message, path, audience(), turn);
             }
         }
         assert!(contests.recent.len() + contests.older.len() <= 2 * RECENT_TOPICS);
+        assert!(contests.spared.len() <= RECENT_TOPICS);
         assert!(contests.bytes < MAX_BYTES + 2 * CONTEST_BYTES);
         while contests.take_due(MonotonicTime::NEVER).is_some() {}
         assert_eq!(contests.bytes, 0);

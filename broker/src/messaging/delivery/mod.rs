@@ -5,6 +5,7 @@
 //! through [`DeliveryHandler::deliver_to_session`].
 
 mod broadcasts;
+mod contest_shares;
 mod contests;
 mod copies;
 mod dispatch;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 pub(crate) use broadcasts::{Broadcast, Broadcasts};
+use contest_shares::Audience;
 use contests::Contests;
 pub(crate) use contests::{Contest, LastCopy, StoredValue};
 pub(crate) use copies::StoredAt;
@@ -288,13 +290,13 @@ impl DeliveryHandler<'_> {
         &mut self,
         message: &MessageRef<'_>,
         path: Path,
-        sessions: impl IntoIterator<Item = SessionKey>,
+        sessions: impl IntoIterator<Item = SessionKey, IntoIter: Clone>,
     ) {
-        let mut sessions = sessions.into_iter().peekable();
+        let sessions = sessions.into_iter();
         let contests = &mut self.delivery.contests;
         if message.meta.retain
-            && sessions.peek().is_some()
-            && let Some(copy) = contests.observe(message, path, self.turn)
+            && let Some(audience) = Audience::of(sessions.clone())
+            && let Some(copy) = contests.observe(message, path, audience, self.turn)
         {
             // Only a fenced node sends QoS 0 messages ahead of the queued ones.
             let may_overtake = self.turn.is_fenced() && message.meta.qos == QoS::AtMostOnce;
