@@ -147,4 +147,17 @@ mod tests {
         budget.set(6, flood, 0);
         assert_eq!(budget.largest_above_limit(), None);
     }
+
+    #[test]
+    fn buffers_of_a_tenant_on_other_reactors_do_not_cost_a_smaller_one() {
+        let [flood, bystander] = [1, 2].map(TenantId::new);
+        let total_bytes = Arc::new(AtomicUsize::new(0));
+        let mut reactors =
+            [(); 3].map(|()| PartialPacketBudget::new(100, Arc::clone(&total_bytes)));
+        reactors[0].set(1, flood, 30);
+        reactors[1].set(1, flood, 35);
+        reactors[2].set(1, bystander, 40);
+        assert_eq!(reactors[2].largest_above_limit(), None);
+        assert_eq!(reactors[1].largest_above_limit(), Some(1));
+    }
 }
