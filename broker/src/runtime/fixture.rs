@@ -125,7 +125,7 @@ impl Fixture {
                 Arc::clone(&shared.listeners),
                 Arc::clone(&shared.occupancy),
                 Arc::clone(&shared.contention),
-                &shared.partial_packets,
+                (&shared.partial_packets, ReactorNumber::new(0)),
                 Arc::clone(&shared.metrics),
             ),
             shared,

@@ -177,7 +177,7 @@ impl Reactor {
                 Arc::clone(&shared.listeners),
                 Arc::clone(&shared.occupancy),
                 Arc::clone(&shared.contention),
-                &shared.partial_packets,
+                (&shared.partial_packets, number),
                 Arc::clone(&shared.metrics),
             ),
             sessions: Sessions::new(
@@ -1350,6 +1350,10 @@ impl Reactor {
             }
             ReactorEvent::ShedConnections(pool) => self.accept_handler().on_shed_request(pool),
             ReactorEvent::Displace(key, pool) => self.handshake_handler().displace(key, pool),
+            ReactorEvent::PartialPacketsEvicted => {
+                let evicted = self.packet_handler().evict_over_budget();
+                self.disconnect_each(evicted, DisconnectReason::new(ReasonCode::QuotaExceeded));
+            }
             ReactorEvent::LimitsChanged => self.sessions.set_limits(&self.shared.limits.get()),
             ReactorEvent::Drain => self.drain(),
         }

@@ -26,6 +26,7 @@ use crate::state::connection::{
     Barriers, Connection, Connections, PauseReason, Phase, QueuedPacket, Received, Resource,
     Retransmissions, without_allowance,
 };
+use crate::state::mailbox::ReactorEvent;
 use crate::state::session::{SessionEntry, Sessions};
 use crate::state::turn::{Effect, Timer, Turn};
 use crate::telemetry::health::Pressure;
@@ -689,8 +690,7 @@ impl PacketHandler<'_> {
         }
         let mut evicted = Vec::new();
         if self.connections.keep_remainder(key, received, consumed) {
-            let sessions = self.connections.evict_over_budget(self.turn.now());
-            evicted.extend(sessions.into_iter().map(|key| self.sessions.handle(key)));
+            evicted = self.evict_over_budget();
         }
         if self.connections.check_layers(key, self.turn)
             && !self.sessions.defer_close(key, self.connections, self.turn)
@@ -698,6 +698,16 @@ impl PacketHandler<'_> {
             self.turn.emit(Effect::Close(key));
         }
         evicted
+    }
+
+    /// Enforces the budgets for partial packets. Returns the sessions to disconnect.
+    pub(crate) fn evict_over_budget(&mut self) -> Vec<SessionHandle> {
+        let (sessions, others) = self.connections.evict_over_budget(self.turn.now());
+        for reactor in others {
+            self.shared.mailboxes[reactor.index()].push(ReactorEvent::PartialPacketsEvicted);
+        }
+        let handles = sessions.into_iter().map(|key| self.sessions.handle(key));
+        handles.collect()
     }
 }
 

@@ -44,7 +44,7 @@ use crate::state::listeners::Listeners;
 use crate::state::turn::{Effect, Timer, Turn};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::refusals::{Refusal, RefusalCause};
-use crate::util::ids::{ConnectionKey, ReactorNumber, SessionKey};
+use crate::util::ids::{ConnectionKey, ReactorNumber, ReactorSet, SessionKey};
 use crate::util::{LogThrottle, Slab};
 
 /// Poll tokens below this value identify listeners; the rest identify connections.
@@ -198,11 +198,11 @@ impl Connections {
         listeners: Arc<Listeners>,
         occupancy: Arc<Occupancy>,
         contention: Arc<NodeContention>,
-        totals: &PartialPacketTotals,
+        (totals, reactor): (&PartialPacketTotals, ReactorNumber),
         metrics: Arc<Metrics>,
     ) -> Self {
         let connected_limit = config.mqtt.max_partial_packet_bytes.bytes() as usize;
-        let budget = |limit, total| PartialPacketBudget::new(limit, Arc::clone(total));
+        let budget = |limit, buffers| PartialPacketBudget::new(limit, reactor, Arc::clone(buffers));
         Self {
             slots: Slab::new(),
             next_generation: 0,
@@ -931,19 +931,24 @@ impl Connections {
     }
 
     /// Evicts the connections with the most buffered input while a budget is exceeded. Returns the
-    /// sessions of the connected ones, which the caller must disconnect.
-    pub(crate) fn evict_over_budget(&mut self, now: MonotonicTime) -> Vec<SessionKey> {
-        while let Some(slot) = self.pre_connect_budget.largest_above_limit() {
+    /// sessions of the connected ones, which the caller must disconnect, and the other reactors
+    /// that must call this too.
+    pub(crate) fn evict_over_budget(
+        &mut self,
+        now: MonotonicTime,
+    ) -> (Vec<SessionKey>, ReactorSet) {
+        let mut others = ReactorSet::default();
+        while let Some(slot) = self.pre_connect_budget.evict(&mut others) {
             let largest = self.report_eviction(slot, "pre-connect", now);
             self.remove(largest);
         }
         let mut sessions = Vec::new();
-        while let Some(slot) = self.connected_budget.largest_above_limit() {
+        while let Some(slot) = self.connected_budget.evict(&mut others) {
             let largest = self.report_eviction(slot, "connected", now);
             sessions.extend(self.session(largest));
             self.charge_partial_packet(largest, (0, 0));
         }
-        sessions
+        (sessions, others)
     }
 
     fn report_eviction(&self, slot: u32, budget: &str, now: MonotonicTime) -> ConnectionKey {

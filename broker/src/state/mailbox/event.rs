@@ -152,6 +152,8 @@ pub(crate) enum ReactorEvent {
     ShedConnections(Pool),
     /// Close this connection, whose room in the pool has gone to a smaller principal.
     Displace(ConnectionKey, Pool),
+    /// Close the connections that another reactor has evicted from a budget for partial packets.
+    PartialPacketsEvicted,
     /// `Shared::limits` has changed.
     LimitsChanged,
     /// Shut down: accept no new clients and disconnect the existing ones.
