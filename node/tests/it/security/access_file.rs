@@ -145,6 +145,27 @@ fn invalid_file_fails_the_start_of_a_core_only() {
 }
 
 #[test]
+fn rule_that_never_matches_fails_the_check_and_raises_an_alarm() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("access.toml");
+    publish(&path, &[allow("a"), allow("$stream/log/a")]);
+    let file = format!("auth.file={}", path.display());
+    let check = run(&["config", "check", "--set", &file]);
+    let expected = ["access.toml", "$stream/log/a", "would never match"];
+    assert_refused(&check, EXIT_CONFIG, &expected, "`$stream/log`");
+
+    let node = Node::start_serving(dir.path(), "core1", settings(&path));
+    let has_alarm = || {
+        let alarms = node.cli("cluster alarms --json").stdout;
+        alarms.contains("rule_never_matches") && alarms.contains("$stream/log/a")
+    };
+    wait_for_value("the alarm", true, has_alarm);
+    publish(&path, &[allow("a"), allow("$stream/log")]);
+    wait_for_value("the alarm", false, has_alarm);
+    run(&["config", "check", "--set", &file]).expect_success();
+}
+
+#[test]
 fn cores_apply_a_file_once_and_do_not_fight() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::form(dir.path(), 3);
