@@ -7,11 +7,27 @@ use quorate_auth::import;
 use quorate_conf::Config;
 use quorate_model::ids::ClusterId;
 
-use crate::admin::{LocalNode, apply_access_file};
+use crate::admin::{LocalNode, apply_access_file, check_rule};
 use crate::data_dir::APPLIED_ACCESS_FILE;
-use crate::watched_file::{Occasion, WatchedFile};
+use crate::watched_file::{self, Occasion, WatchedFile};
 
 pub(crate) struct AccessFile(import::AccessFile);
+
+/// Validates the file, and also refuses a rule that never matches. A core accepts one with an
+/// alarm, because it must start with any file that release 0.3 accepted.
+pub(crate) fn check_strictly(config: &Config) -> Result<(), Problem> {
+    let file = watched_file::check::<AccessFile>(config)?;
+    let Some((AccessFile(file), path)) = file.zip(AccessFile::path(config)) else {
+        return Ok(());
+    };
+    for (_, rule) in &file.rules {
+        check_rule(rule).map_err(|problem| Problem {
+            hint: problem.hint,
+            ..watched_file::invalid::<AccessFile>(path, problem.error)
+        })?;
+    }
+    Ok(())
+}
 
 impl WatchedFile for AccessFile {
     const NAME: &str = "access file";

@@ -61,11 +61,11 @@ pub(crate) trait WatchedFile: Sized + Send + 'static {
     ) -> impl Future<Output = Result<(), Problem>> + Send;
 }
 
-/// Validates the file, if this node is to read one.
-pub(crate) fn check<F: WatchedFile>(config: &Config) -> Result<(), Problem> {
+/// Validates the file, and returns its content if this node is to read one.
+pub(crate) fn check<F: WatchedFile>(config: &Config) -> Result<Option<F>, Problem> {
     match configured_path::<F>(config) {
-        Some(path) => parse::<F>(path, &read::<F>(path)?).map(drop),
-        None => Ok(()),
+        Some(path) => parse::<F>(path, &read::<F>(path)?).map(Some),
+        None => Ok(None),
     }
 }
 
@@ -240,7 +240,7 @@ fn parse<F: WatchedFile>(path: &Path, text: &str) -> Result<F, Problem> {
     F::parse(text).map_err(|error| invalid::<F>(path, error))
 }
 
-fn invalid<F: WatchedFile>(path: &Path, error: impl Display) -> Problem {
+pub(crate) fn invalid<F: WatchedFile>(path: &Path, error: impl Display) -> Problem {
     let error = format!("{} {}: {error}", F::KEY, path.display());
     Problem::new(Code::Configuration, error).with_hint(F::HINT)
 }

@@ -28,7 +28,7 @@ const RELATED_PAGES = [
   ['traffic', '/traffic', ['messages_dropped', 'memory_high', 'shard_saturated']],
   ['disconnects', '/disconnects', ['logins_failing', 'descriptors_exhausted', 'listener_full']],
   ['users', '/users', ['users_locked', 'anonymous_access']],
-  ['rules', '/rules', ['no_acl_rules']],
+  ['rules', '/rules', ['no_acl_rules', 'rule_never_matches']],
   ['listeners', '/listeners', ['plain_listener']],
   ['topology', '/cluster', ['no_quorum', 'no_leader', 'bootstrap_incomplete', 'zone_at_risk']],
   [

@@ -32,7 +32,7 @@ use super::local_node::{HandlerState, Router};
 use super::messaging::publish::delivered_topic;
 use super::objects::held_back::{self, Authors};
 use super::problems::from_rejection;
-use super::rule_info::{check_effective, parse_qos, parse_rule, rule_info, updated_rule};
+use super::rule_info::{check_rule, parse_qos, parse_rule, rule_info, updated_rule};
 use super::scope::Scope;
 use super::users::parse_name;
 
@@ -329,13 +329,8 @@ async fn import_rules(
     .await?;
     check_size(&caller, rules.len())?;
     for rule in &rules {
-        let topic = rule.topic.as_str();
-        check_effective(topic, rule.group.as_deref()).map_err(|problem| Problem {
-            error: format!(
-                "{}: {}; nothing was imported",
-                topic.unwrap_or_default(),
-                problem.error
-            ),
+        check_rule(rule).map_err(|problem| Problem {
+            error: format!("{}; nothing was imported", problem.error),
             ..problem
         })?;
     }

@@ -6,21 +6,25 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use quorate_admin::api::Problem;
 use quorate_auth::password;
-use quorate_model::access::Policy;
+use quorate_model::access::{ManagedBy, Policy};
 use quorate_model::ids::TenantId;
+
+use super::rule_info::check_rule;
 
 #[derive(Default)]
 pub(crate) struct FileStatus {
     /// The reasons, by what the log calls the file.
     refusals: Mutex<BTreeMap<&'static str, String>>,
-    locked_users: Mutex<LockedUsers>,
+    access: Mutex<AccessFileStatus>,
 }
 
-#[derive(Default)]
-struct LockedUsers {
-    /// Identifies the access file for which they were counted.
+/// What has no effect, or not the intended one, of the access file that the cluster applied last.
+#[derive(Clone, Default)]
+pub(super) struct AccessFileStatus {
     file_digest: Option<[u8; 32]>,
-    count: usize,
+    pub(super) locked_users: usize,
+    /// Describes the first rule that can never match.
+    pub(super) idle_rule: Option<Problem>,
 }
 
 impl FileStatus {
@@ -36,16 +40,21 @@ impl FileStatus {
         self.refusals.lock().clone()
     }
 
-    /// Only an access file locks and unlocks users, so they are counted once for each.
-    pub(super) fn locked_users(&self, policy: &Policy) -> usize {
-        let mut known = self.locked_users.lock();
+    /// Only an access file changes this, so the policy is examined once for each.
+    pub(super) fn access_file(&self, policy: &Policy) -> AccessFileStatus {
+        let mut known = self.access.lock();
         let file_digest = policy.settings().file_digest;
         if known.file_digest != file_digest {
             let locked = password::locked();
             let users = policy.users_of(TenantId::DEFAULT, "");
-            let count = users.filter(|(_, user)| user.password == locked).count();
-            *known = LockedUsers { file_digest, count };
+            let rules = policy.rules_of(TenantId::DEFAULT);
+            let mut declared = rules.filter(|stored| stored.source == ManagedBy::File);
+            *known = AccessFileStatus {
+                file_digest,
+                locked_users: users.filter(|(_, user)| user.password == locked).count(),
+                idle_rule: declared.find_map(|stored| check_rule(&stored.rule).err()),
+            };
         }
-        known.count
+        known.clone()
     }
 }

@@ -36,7 +36,7 @@ use super::caller::Caller;
 use super::discard;
 use super::local_node::LocalNode;
 use super::problems::from_rejection;
-use super::rule_info::{check_effective, rule_info};
+use super::rule_info::rule_info;
 use crate::platform::random_seed;
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -243,14 +243,6 @@ pub(crate) async fn apply_access_file(
     let users = hash_users(file.users, Some(cluster)).await?;
     let old = hash_users(file.old_passwords, Some(cluster)).await?;
     let rules = file.rules;
-    // Release 0.3 accepted such a file, and a core does not start with one that is refused.
-    let idle = rules.iter().find_map(|(_, rule)| {
-        let problem = check_effective(rule.topic.as_str(), rule.group.as_deref()).err()?;
-        Some((rule.topic.to_string(), problem))
-    });
-    if let Some((topic, problem)) = idle {
-        tracing::warn!(topic, hint = problem.hint, "access file: {}", problem.error);
-    }
     let may_discard = file.discard_messages;
     let target = format!("users: {}, rules: {}", users.len(), rules.len());
     let (digest, users, old, rules) = blocking(move || {

@@ -92,6 +92,7 @@ pub(crate) use self::objects::workers::start as start_workers;
 pub(crate) use self::operators::check_operator_password;
 pub(crate) use self::rebalance::run as run_rebalances;
 pub(crate) use self::recovery::summary;
+pub(crate) use self::rule_info::check_rule;
 pub(crate) use self::safe_stop::wait_until_safe_to_stop;
 pub(crate) use self::tenant_deletion::run as run_tenant_deletions;
 use self::tunnel::{QueryHandler, TunnelServer};

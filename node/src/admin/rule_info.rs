@@ -126,8 +126,16 @@ pub(super) fn updated_rule(mut rule: Rule, request: &RuleUpdate) -> Result<Rule,
     Ok(rule)
 }
 
+/// Fails for a rule that could never match, and names it by its topic.
+pub(crate) fn check_rule(rule: &Rule) -> Result<(), Problem> {
+    check_effective(rule.topic.as_str(), rule.group.as_deref()).map_err(|problem| Problem {
+        error: format!("{}: {}", rule.topic, problem.error),
+        ..problem
+    })
+}
+
 /// Fails for the topic and group of a rule that could never match.
-pub(super) fn check_effective(topic: Option<&str>, group: Option<&str>) -> Result<(), Problem> {
+fn check_effective(topic: Option<&str>, group: Option<&str>) -> Result<(), Problem> {
     let Some(object) = misnamed_object(topic.unwrap_or_default(), group) else {
         return Ok(());
     };

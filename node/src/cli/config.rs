@@ -12,7 +12,7 @@ use super::args::{ConfigCommand, ExampleKind};
 use super::config_import;
 use super::global::GlobalArgs;
 use super::prompt::Consent;
-use crate::access_file::AccessFile;
+use crate::access_file;
 use crate::config::load;
 use crate::declarations_file::DeclarationsFile;
 use crate::mqtt;
@@ -31,7 +31,7 @@ pub(super) fn run(
             let loaded = load(sources.config.as_deref(), &sources.set, dir)?;
             output.configuration_warnings(&loaded.warnings);
             mqtt::check_files(&loaded.config)?;
-            watched_file::check::<AccessFile>(&loaded.config)?;
+            access_file::check_strictly(&loaded.config)?;
             watched_file::check::<DeclarationsFile>(&loaded.config)?;
             crate::start::load_admin_tls(&loaded.config)?;
             output.line("configuration ok")

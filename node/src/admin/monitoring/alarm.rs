@@ -1,6 +1,6 @@
 //! Builds alarms. The names in them are stored ones, until `tenants::name_tenants` has run.
 
-use quorate_admin::api::{Alarm, Entity, EntityKind, Severity};
+use quorate_admin::api::{Alarm, Entity, EntityKind, Problem, Severity};
 use quorate_model::cluster::log_limits::LogLimits;
 use quorate_model::message_log::LogAlarm;
 use quorate_model::object::{ObjectKind, ObjectName};
@@ -75,6 +75,16 @@ pub(super) fn locked_users_alarm(count: usize) -> Option<Alarm> {
              sessions by starting the file with `discard_messages = true`.",
         )
     })
+}
+
+pub(super) fn idle_rule_alarm(problem: Problem) -> Alarm {
+    let remedy = problem.hint.unwrap_or_default();
+    alarm(
+        "rule_never_matches",
+        Severity::Warning,
+        format!("The access file has a rule for {}", problem.error),
+        format!("Correct the file: {remedy}."),
+    )
 }
 
 pub(super) fn limit_alarms(limits: &LogLimits) -> Vec<Alarm> {

@@ -31,7 +31,7 @@ const SUBJECTS: [Subject; 10] = [
     Subject {
         name: "access",
         title: "Clients must log in, and rules limit their topics",
-        findings: &["anonymous_access", "no_acl_rules"],
+        findings: &["anonymous_access", "no_acl_rules", "rule_never_matches"],
     },
     Subject {
         name: "encryption",

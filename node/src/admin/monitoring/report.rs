@@ -19,7 +19,9 @@ use quorate_model::state::ClusterState;
 use quorate_wiring::ClusterHandle;
 use serde::{Deserialize, Serialize};
 
-use super::alarm::{backlog_alarm, limit_alarms, locked_users_alarm, refused_file_alarm};
+use super::alarm::{
+    backlog_alarm, idle_rule_alarm, limit_alarms, locked_users_alarm, refused_file_alarm,
+};
 use super::{backups, connectors, expiry, local_alarms, scrub};
 use crate::admin::access::local_policy;
 use crate::admin::cluster::{disk_alarm, node_state};
@@ -93,7 +95,7 @@ pub(super) struct CoreReport {
     pub(super) awaited_cores: u16,
     /// The percentage in use of each quota, by name.
     pub(super) quotas: BTreeMap<String, u64>,
-    /// The alarms that name the largest backlogs, and that for users locked because of theirs.
+    /// The alarms that name the largest backlogs, and those about limits and the access file.
     pub(super) backlog_alarms: Vec<Alarm>,
     #[serde(default)]
     pub(super) backup_alarm: Option<Alarm>,
@@ -277,7 +279,8 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
     }
     let led_groups = led_groups(core);
     let objects = core.object_tables(ObjectId::DELAYED);
-    let locked_users = local_policy(node).map_or(0, |policy| node.files.locked_users(&policy));
+    let access_file = local_policy(node).map(|policy| node.files.access_file(&policy));
+    let access_file = access_file.unwrap_or_default();
     let backup_alarm = backups::overdue_alarm(node);
     let report = core.core()?.read_stale(|state| {
         let percent = |(resource, used): (Resource, u64)| {
@@ -309,7 +312,8 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
                 .alarms()
                 .filter_map(backlog_alarm)
                 .chain(limit_alarms(state.view().log_limits()))
-                .chain(locked_users_alarm(locked_users))
+                .chain(locked_users_alarm(access_file.locked_users))
+                .chain(access_file.idle_rule.map(idle_rule_alarm))
                 .collect(),
             backup_alarm,
             findings,
