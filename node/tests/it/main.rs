@@ -70,6 +70,7 @@ mod object_commands;
 mod observability;
 mod operations;
 mod packet_order;
+mod paging;
 mod production_check;
 mod pub_sub;
 mod quic_listener;

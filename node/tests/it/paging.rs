@@ -1,0 +1,45 @@
+//! Tests the lists whose keys clients choose, and which can be longer than a URL.
+
+use quorate_model::retained::QoS;
+use serde_json::Value;
+
+use crate::support::mqtt::{resume, retained_message};
+use crate::support::node::Node;
+
+/// The `field` of all `rows` of a list, which is read one row at a time.
+fn read_pages(node: &Node, command: &str, rows: &str, field: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    let mut from = String::new();
+    loop {
+        let output = node.cli(&format!("{command} --limit 1 --json{from}"));
+        let page: Value = serde_json::from_str(output.expect_success()).unwrap();
+        found.push(page[rows][0][field].as_str().unwrap().to_owned());
+        assert!(found.len() < 10, "{command} repeats its rows");
+        let Some(next) = page["next"].as_str() else {
+            return found;
+        };
+        from = format!(" --from {next}");
+    }
+}
+
+#[test]
+fn keys_that_differ_only_beyond_the_length_of_a_url_are_paged() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = vec!["mqtt.max_client_id_bytes=65535".to_owned()];
+    let node = Node::start_serving(dir.path(), "solo", settings);
+    let long = |end| format!("x{}{end}", "é".repeat(15_000));
+    let keys = ["a".to_owned(), long(1), long(2), long(3), "z".to_owned()];
+    let mut clients = Vec::new();
+    for key in &keys {
+        let mut client = resume(node.mqtt_address(), key);
+        client.subscribe_to(&format!("{key}/in"), QoS::AtLeastOnce);
+        client.publish(&retained_message(key, b"x"));
+        clients.push(client);
+    }
+
+    assert!(read_pages(&node, "client list", "clients", "id") == keys);
+    assert!(read_pages(&node, "session list", "sessions", "client") == keys);
+    assert!(read_pages(&node, "retained list", "messages", "topic") == keys);
+    let filters = keys.map(|key| format!("{key}/in"));
+    assert!(read_pages(&node, "route list", "routes", "filter") == filters);
+}
