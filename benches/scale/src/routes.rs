@@ -77,13 +77,13 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     match_topics(&view, options, sample, None)?;
 
     let mut phase = Phase::start("list a page of routes");
-    let (page, _) = phase.step(|| view.route_list().search(TenantId::DEFAULT, "", None, 100));
+    let (page, _) = phase.step(|| view.route_list().search(TenantId::DEFAULT, "", "", 100));
     ensure!(page.len() == 100, "the page has {} filters", page.len());
     phase.finish(1);
     let mut phase = Phase::start("search all routes");
     let (_, total) = phase.step(|| {
         view.route_list()
-            .search(TenantId::DEFAULT, &options.ids.id(7), None, 100)
+            .search(TenantId::DEFAULT, &options.ids.id(7), "", 100)
     });
     ensure!(total == 2, "the search found {total} routes");
     phase.finish(sessions);

@@ -26,12 +26,12 @@ impl RouteList {
         self.len() == 0
     }
 
-    /// Returns up to `limit` filters that match `topic`, in order and starting at `from`, each with
-    /// its subscribed nodes. Also returns the number of matching routes.
+    /// Returns up to `limit` filters that match `topic`, in order from the stored text `from` on,
+    /// each with its subscribed nodes. Also returns the number of matching routes.
     pub fn matching(
         &self,
         topic: &TopicName,
-        from: Option<&TopicFilter>,
+        from: &str,
         limit: usize,
     ) -> (BTreeMap<TopicFilter, Vec<NodeId>>, usize) {
         let mut filters = Vec::new();
@@ -40,7 +40,7 @@ impl RouteList {
             let routes = row.holders().count();
             let filter = row.filter();
             total += routes;
-            if routes > 0 && Some(&filter) >= from {
+            if routes > 0 && filter.as_str() >= from {
                 filters.push(filter);
             }
         });
@@ -53,10 +53,9 @@ impl RouteList {
         &self,
         tenant: TenantId,
         search: &str,
-        from: Option<&TopicFilter>,
+        from: &str,
         limit: usize,
     ) -> (BTreeMap<TopicFilter, Vec<NodeId>>, usize) {
-        let from = from.map_or("", TopicFilter::as_str);
         let groups = self.groups(tenant, search, from).take(limit).collect();
         let total = self.groups(tenant, search, "").count();
         (self.page(groups, limit), total)
@@ -68,10 +67,9 @@ impl RouteList {
         &self,
         tenant: TenantId,
         search: &str,
-        from: Option<&TopicFilter>,
+        from: &str,
         limit: usize,
     ) -> (BTreeMap<TopicFilter, Vec<NodeId>>, usize) {
-        let from = from.map_or("", TopicFilter::as_str);
         let mut filters: Vec<TopicFilter> = self.groups(tenant, search, from).take(limit).collect();
         if search.is_empty() {
             for section in Section::ALL {
@@ -182,18 +180,18 @@ mod tests {
         }
         let list = view.route_list();
         assert_eq!(
-            format_page(list.search(TenantId::DEFAULT, "", None, 2).0),
+            format_page(list.search(TenantId::DEFAULT, "", "", 2).0),
             ["a/# [1]", "a/+ [2]"]
         );
-        let from = TopicFilter::new("a/b").unwrap();
-        let second_page = list.search(TenantId::DEFAULT, "", Some(&from), 9).0;
+        let from = "a/b";
+        let second_page = list.search(TenantId::DEFAULT, "", from, 9).0;
         assert_eq!(format_page(second_page), ["a/b [1, 2]", "b [2]", "c [1]"]);
         let topic = TopicName::new("a/b").unwrap();
         let matching_page = |from, limit| format_page(list.matching(&topic, from, limit).0);
-        assert_eq!(matching_page(None, 2), ["a/# [1]", "a/+ [2]"]);
-        assert_eq!(matching_page(Some(&from), 9), ["a/b [1, 2]"]);
-        assert_eq!(list.matching(&topic, None, 1).1, 4);
-        let (page, total) = list.search(TenantId::DEFAULT, "A/", Some(&from), 9);
+        assert_eq!(matching_page("", 2), ["a/# [1]", "a/+ [2]"]);
+        assert_eq!(matching_page(from, 9), ["a/b [1, 2]"]);
+        assert_eq!(list.matching(&topic, "", 1).1, 4);
+        let (page, total) = list.search(TenantId::DEFAULT, "A/", from, 9);
         assert_eq!(format_page(page), ["a/b [1, 2]"]);
         assert_eq!(total, 4);
     }
@@ -214,17 +212,23 @@ mod tests {
             let list = view.route_list();
             for (id, count) in (0..).zip(counts) {
                 let tenant = TenantId::new(id);
-                let (page, total) = list.search(tenant, "", None, 9);
+                let (page, total) = list.search(tenant, "", "", 9);
                 assert_eq!((page.len(), total), (count, count));
                 assert!(page.keys().all(|filter| filter.tenant() == tenant));
                 for (index, from) in page.keys().enumerate() {
-                    let (rest, _) = list.search(tenant, "", Some(from), 9);
+                    let plain = from.plain();
+                    let start = TopicFilter::qualify_start(tenant, &plain);
+                    let (rest, _) = list.search(tenant, "", &start, 9);
                     assert_eq!(rest.len(), count - index);
+                    for end in 0..plain.len() {
+                        let start = TopicFilter::qualify_start(tenant, &plain[..end]);
+                        assert!(list.search(tenant, "", &start, 9).0.contains_key(from));
+                    }
                 }
                 let groups = usize::from(count > 1);
-                assert_eq!(list.search_groups(tenant, "g/a", None, 9).1, groups);
-                assert_eq!(list.search(tenant, "sys", None, 9).1, 1);
-                assert_eq!(list.search(tenant, "0000", None, 9).1, 0);
+                assert_eq!(list.search_groups(tenant, "g/a", "", 9).1, groups);
+                assert_eq!(list.search(tenant, "sys", "", 9).1, 1);
+                assert_eq!(list.search(tenant, "0000", "", 9).1, 0);
             }
         }
     }

@@ -63,6 +63,16 @@ impl TopicFilter {
         Self::stored([group, &tenant.qualify_topic(pattern)].concat())
     }
 
+    /// The stored text at which the tenant's filters that begin with the plain `start` begin.
+    pub fn qualify_start(tenant: TenantId, start: &str) -> String {
+        let (group, pattern) = split_before_pattern(start);
+        let ends_in_group = group.is_empty() && start.starts_with("$share/");
+        if pattern.is_empty() || ends_in_group {
+            return start.to_owned();
+        }
+        [group, &tenant.qualify_topic(pattern)].concat()
+    }
+
     /// The filter that matches what this plain one does, in all tenants but the default one.
     pub fn for_all_tenants(&self) -> Result<Self, TopicFilterError> {
         Self::stored(tenant::pattern_for_all(self.pattern()))

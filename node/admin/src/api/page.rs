@@ -5,7 +5,8 @@ use utoipa::IntoParams;
 use super::Problem;
 
 /// Selects one page of a sorted list. `from` is the sort key, such as a client ID, at which the
-/// page starts, inclusive. As a handler's argument, it is read from the query and validated.
+/// page starts, inclusive, or the abbreviation of a long one. As a handler's argument, it is read
+/// from the query and validated.
 #[derive(Debug, Clone, PartialEq, Eq, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct PageRequest {

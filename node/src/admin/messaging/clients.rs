@@ -28,6 +28,7 @@ use quorate_mqtt::session;
 use serde::Deserialize;
 use utoipa_axum::routes;
 
+use super::paging::fetch_page;
 use super::subscribers::subscription_info;
 use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
@@ -62,7 +63,6 @@ async fn list_clients(
     QueryParams(filter): QueryParams<ClientFilter>,
     page: PageRequest,
 ) -> Result<Json<ClientPage>, Problem> {
-    let from = page.from.as_deref().unwrap_or_default();
     let owner = filter
         .node
         .map(|name| node.members.find(&name))
@@ -72,12 +72,20 @@ async fn list_clients(
         node: owner.map(|member| member.id),
         is_connected: filter.connected,
     };
-    let mut owners = fetch_owners(&node, scope.tenant, selector, from, page.limit + 1).await?;
-    let next = page.truncate(&mut owners.clients, |(client, _)| client.plain().to_owned());
+    let node = &*node;
+    let fetch = |from: String, limit: u32| {
+        let selector = selector.clone();
+        async move {
+            let owners = fetch_owners(node, scope.tenant, selector, &from, limit).await?;
+            Ok((owners.clients, owners.total))
+        }
+    };
+    let key = |(client, _): &(ClientId, NodeId)| client.plain().to_owned();
+    let found = fetch_page(&page, fetch, key).await?;
     Ok(Json(ClientPage {
-        clients: describe(&node, scope.tenant, &owners.clients, false).await,
-        total: owners.total,
-        next,
+        clients: describe(node, scope.tenant, &found.rows, false).await,
+        total: found.total,
+        next: found.next,
     }))
 }
 

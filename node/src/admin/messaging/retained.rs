@@ -24,7 +24,8 @@ use serde::Deserialize;
 use tokio::time::Instant;
 use utoipa_axum::routes;
 
-use crate::admin::access::{blocking, check_plain};
+use super::paging::fetch_page;
+use crate::admin::access::blocking;
 use crate::admin::caller::Caller;
 use crate::admin::decoding::{TypesOf, decode, decode_all};
 use crate::admin::discard::{self, Loss};
@@ -62,43 +63,37 @@ async fn list_retained(
     let tenant = scope.tenant;
     let filter = query.filter.map(|text| parse_filter(tenant, &text));
     let filter = filter.transpose()?;
-    let from = page_start(tenant, page.from.as_deref().unwrap_or_default())?;
     let list = node.view(ClusterView::retained_list)?;
     let offset = node.cluster.clock_offset();
-    let mut found = blocking(move || {
-        let limit = page.limit as usize + 1;
-        let (mut topics, total) = list.page(tenant, (filter.as_ref(), &search), &from, limit);
-        let next = page.truncate(&mut topics, |topic| topic.plain().to_owned());
-        let next = next.zip(topics.last());
-        let next = next.map(|(next, last)| shortest_cursor(last.plain(), &next).to_owned());
-        let preview = |topic| Some(message_info(topic, list.get(topic)?, PREVIEW_BYTES, offset));
-        let messages = topics.iter().filter_map(preview).collect();
-        Ok(RetainedPage {
-            messages,
-            total: total as u64,
-            next,
+    let fetch = |from: String, limit: u32| {
+        let list = list.clone();
+        let filter = filter.clone();
+        let search = search.clone();
+        blocking(move || {
+            let from = page_start(tenant, &from);
+            let selector = (filter.as_ref(), search.as_str());
+            let (topics, total) = list.page(tenant, selector, &from, limit as usize);
+            let preview =
+                |topic| Some(message_info(topic, list.get(topic)?, PREVIEW_BYTES, offset));
+            let messages: Vec<RetainedMessage> = topics.iter().filter_map(preview).collect();
+            Ok((messages, total as u64))
         })
-    })
-    .await?;
-    found.messages = decode_all(&node, TypesOf::Tenant(tenant), found.messages).await?;
-    Ok(Json(found))
+    };
+    let key = |message: &RetainedMessage| message.topic.clone();
+    let found = fetch_page(&page, fetch, key).await?;
+    Ok(Json(RetainedPage {
+        messages: decode_all(&node, TypesOf::Tenant(tenant), found.rows).await?,
+        total: found.total,
+        next: found.next,
+    }))
 }
 
-/// The stored form of a cursor. An empty one has no prefix, which would skip the `$` topics.
-fn page_start(tenant: TenantId, cursor: &str) -> Result<String, Problem> {
-    if cursor.is_empty() {
-        return Ok(String::new());
+/// The stored form of a page's start. An empty one has no prefix, which would skip the `$` topics.
+fn page_start(tenant: TenantId, from: &str) -> String {
+    if from.is_empty() {
+        return String::new();
     }
-    check_plain(cursor)?;
-    Ok(tenant.qualify_topic(cursor).into_owned())
-}
-
-/// Returns the cursor of the next page: the shortest prefix of its first topic, `next`, that sorts
-/// after this page's `last` topic. The cursor is sent in a URL, where a whole topic may not fit.
-fn shortest_cursor<'a>(last: &str, next: &'a str) -> &'a str {
-    let mut ends = next.char_indices().map(|(end, _)| end);
-    let end = ends.find(|end| &next[..*end] > last);
-    &next[..end.unwrap_or(next.len())]
+    tenant.qualify_topic(from).into_owned()
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]

@@ -18,6 +18,7 @@ use quorate_model::topic::name::TopicName;
 use serde::{Deserialize, Serialize};
 use utoipa_axum::routes;
 
+use super::paging::fetch_page;
 use super::sessions::backlog_info;
 use crate::admin::access::blocking;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
@@ -198,40 +199,41 @@ async fn match_routes(
     let topic = TopicName::in_tenant(tenant, &query.topic).map_err(|error| {
         Problem::usage(error).with_hint("use a topic name without wildcards, like plant/7/heat")
     })?;
-    let scan = move |list: &RouteList, from: Option<&TopicFilter>, limit| {
-        list.matching(&topic, from, limit)
-    };
+    let scan = move |list: &RouteList, from: &str, limit| list.matching(&topic, from, limit);
     route_page(&node, tenant, page, scan).await.map(Json)
 }
 
 /// Filters with their nodes, and the total across all pages.
 type Found = (BTreeMap<TopicFilter, Vec<NodeId>>, usize);
 
-/// Returns one page of the routes that `scan` finds, given the first filter and a limit.
+/// Returns one page of the routes that `scan` finds, given the stored text to start at and a limit.
 async fn route_page(
     node: &LocalNode,
     tenant: TenantId,
     page: PageRequest,
-    scan: impl FnOnce(&RouteList, Option<&TopicFilter>, usize) -> Found + Send + 'static,
+    scan: impl Fn(&RouteList, &str, usize) -> Found + Clone + Send + Sync + 'static,
 ) -> Result<RoutePage, Problem> {
-    let parse = |from| TopicFilter::in_tenant(tenant, from);
-    let from = page.from.as_deref().map(parse).transpose();
-    let from = from.map_err(Problem::usage)?;
-    let limit = page.limit as usize + 1;
-    // A scan may visit millions of rows. It runs on the blocking pool, and on a copy of the route
-    // table so that the view does not stay locked.
-    let list = node.view(ClusterView::route_list)?;
-    let (found, total) = blocking(move || Ok(scan(&list, from.as_ref(), limit))).await?;
-    let node_name = node.node_names();
-    let to_info = |(filter, nodes): (TopicFilter, Vec<NodeId>)| RouteInfo {
-        filter: filter.plain().into_owned(),
-        nodes: nodes.into_iter().map(&node_name).collect(),
+    let fetch = |from: String, limit: u32| {
+        let scan = scan.clone();
+        async move {
+            let from = TopicFilter::qualify_start(tenant, &from);
+            // A scan may visit millions of rows. It runs on the blocking pool, and on a copy of the
+            // route table so that the view does not stay locked.
+            let list = node.view(ClusterView::route_list)?;
+            let (found, total) = blocking(move || Ok(scan(&list, &from, limit as usize))).await?;
+            let node_name = node.node_names();
+            let to_info = |(filter, nodes): (TopicFilter, Vec<NodeId>)| RouteInfo {
+                filter: filter.plain().into_owned(),
+                nodes: nodes.into_iter().map(&node_name).collect(),
+            };
+            let routes: Vec<RouteInfo> = found.into_iter().map(to_info).collect();
+            Ok((routes, total as u64))
+        }
     };
-    let mut routes: Vec<RouteInfo> = found.into_iter().map(to_info).collect();
-    let next = page.truncate(&mut routes, |route| route.filter.clone());
+    let found = fetch_page(&page, fetch, |route: &RouteInfo| route.filter.clone()).await?;
     Ok(RoutePage {
-        routes,
-        total: total as u64,
-        next,
+        routes: found.rows,
+        total: found.total,
+        next: found.next,
     })
 }

@@ -26,9 +26,10 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 use utoipa_axum::routes;
 
+use super::paging::fetch_page;
 use super::stored_rights::StoredRights;
 use super::subscribers::stored_subscription_info;
-use crate::admin::access::{blocking, check_plain, confirm, current_policy, try_again};
+use crate::admin::access::{blocking, confirm, current_policy, try_again};
 use crate::admin::caller::Caller;
 use crate::admin::discard::{self, Loss};
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
@@ -64,15 +65,22 @@ async fn list_sessions(
     Search { search }: Search,
     page: PageRequest,
 ) -> Result<Json<PersistentSessionPage>, Problem> {
-    let from = page.from.clone().unwrap_or_default();
-    check_plain(&from)?;
-    // Fetch one extra session to find the start of the next page. This also avoids a limit of 1,
-    // which would make the core include topic filters.
-    let limit = page.limit + 1;
-    let order = SessionOrder::ByName { search, from };
-    let mut found = fetch(&node, scope, order, limit).await?;
-    found.next = page.truncate(&mut found.sessions, |session| session.client.clone());
-    Ok(Json(found))
+    let node = &*node;
+    // The limit is never 1, which would make the core include topic filters.
+    let fetch_rows = |from: String, limit: u32| {
+        let search = search.clone();
+        async move {
+            let found = fetch(node, scope, SessionOrder::ByName { search, from }, limit).await?;
+            Ok((found.sessions, found.total))
+        }
+    };
+    let key = |session: &PersistentSessionInfo| session.client.clone();
+    let found = fetch_page(&page, fetch_rows, key).await?;
+    Ok(Json(PersistentSessionPage {
+        sessions: found.rows,
+        total: found.total,
+        next: found.next,
+    }))
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
@@ -320,7 +328,7 @@ async fn unreadable_backlog(
     ))
 }
 
-/// The returned page has no `next`; a caller that paginates sets it.
+/// The returned page has no `next`.
 async fn fetch(
     node: &LocalNode,
     scope: Scope,

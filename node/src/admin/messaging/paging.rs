@@ -1,0 +1,114 @@
+//! Pages of the lists that are sorted by a client ID, a topic or a filter.
+//!
+//! A page's cursor is its first key. Such a key can have 64 KiB and the cursor must fit a URL, so a
+//! long one is *abbreviated* to its prefix and its hash. Any node finds the key again among those
+//! with that prefix. If it is gone, the page starts at the prefix: it may repeat rows, but skips
+//! none.
+
+use quorate_admin::PageRequest;
+use quorate_admin::api::Problem;
+use ring::digest::{SHA256, digest};
+
+use crate::admin::access::check_plain;
+
+/// Percent-encoded, this still fits the request line of common proxies.
+const MAX_KEY_BYTES: usize = 1024;
+const HASH_SEPARATOR: char = '~';
+const HASH_BYTES: usize = 16;
+
+pub(super) struct Page<T> {
+    pub(super) rows: Vec<T>,
+    /// Across all pages.
+    pub(super) total: u64,
+    pub(super) next: Option<String>,
+}
+
+/// `fetch` takes the plain text at which to start, which need not be a valid key, and a limit of at
+/// least 2. It returns the rows in order, and their total.
+pub(super) async fn fetch_page<T, F>(
+    request: &PageRequest,
+    fetch: impl Fn(String, u32) -> F,
+    key: fn(&T) -> String,
+) -> Result<Page<T>, Problem>
+where
+    F: Future<Output = Result<(Vec<T>, u64), Problem>>,
+{
+    let cursor = request.from.as_deref().unwrap_or_default();
+    check_plain(cursor)?;
+    let from = expand(cursor, &fetch, key).await?;
+    let (mut rows, total) = fetch(from, request.limit + 1).await?;
+    let next = request.truncate(&mut rows, |row| to_cursor(&key(row)));
+    Ok(Page { rows, total, next })
+}
+
+/// The text at which the page of `cursor` starts.
+async fn expand<T, F>(
+    cursor: &str,
+    fetch: &impl Fn(String, u32) -> F,
+    key: fn(&T) -> String,
+) -> Result<String, Problem>
+where
+    F: Future<Output = Result<(Vec<T>, u64), Problem>>,
+{
+    let Some(prefix) = abbreviated_prefix(cursor) else {
+        return Ok(cursor.to_owned());
+    };
+    let mut from = prefix.to_owned();
+    loop {
+        let (rows, _) = fetch(from.clone(), PageRequest::DEFAULT_LIMIT).await?;
+        let mut keys: Vec<String> = rows.iter().map(key).collect();
+        if let Some(found) = keys.iter().find(|key| to_cursor(key) == cursor) {
+            return Ok(found.clone());
+        }
+        match keys.pop() {
+            Some(last) if last.starts_with(prefix) && last != from => from = last,
+            _ => return Ok(prefix.to_owned()),
+        }
+    }
+}
+
+fn to_cursor(key: &str) -> String {
+    if key.len() <= MAX_KEY_BYTES {
+        return key.to_owned();
+    }
+    let end = (0..=MAX_KEY_BYTES).rfind(|end| key.is_char_boundary(*end));
+    let prefix = &key[..end.unwrap_or_default()];
+    let hash = digest(&SHA256, key.as_bytes());
+    let bytes = hash.as_ref().iter().take(HASH_BYTES);
+    let digits: Vec<String> = bytes.map(|byte| format!("{byte:02x}")).collect();
+    format!("{prefix}{HASH_SEPARATOR}{}", digits.concat())
+}
+
+/// `None` if the cursor is a whole key. An abbreviated one is longer than any of those.
+fn abbreviated_prefix(cursor: &str) -> Option<&str> {
+    let (prefix, hash) = cursor.rsplit_once(HASH_SEPARATOR)?;
+    let is_abbreviated = cursor.len() > MAX_KEY_BYTES && hash.len() == 2 * HASH_BYTES;
+    is_abbreviated.then_some(prefix)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::*;
+
+    async fn page_from(keys: &[String], from: Option<String>) -> Page<String> {
+        let fetch = |from: String, limit: u32| {
+            let rows = keys.iter().filter(|key| **key >= from);
+            let rows: Vec<String> = rows.take(limit as usize).cloned().collect();
+            ready(Ok((rows, keys.len() as u64)))
+        };
+        let request = PageRequest { from, limit: 250 };
+        fetch_page(&request, fetch, String::clone).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn abbreviated_cursor_skips_no_row_even_if_its_key_is_gone() {
+        let prefix = "x".repeat(2 * MAX_KEY_BYTES);
+        let mut keys: Vec<String> = (0..300).map(|n| format!("{prefix}{n:03}")).collect();
+        let next = page_from(&keys, None).await.next;
+        assert!(page_from(&keys, next.clone()).await.rows == keys[250..]);
+        keys.remove(250);
+        assert!(page_from(&keys, next).await.rows == keys[..250]);
+    }
+}
