@@ -125,6 +125,10 @@ fn check_requests(node: &Node) {
     let mut client = connect_v5(node.mqtt_address(), "sender");
     client.send_publish(&message("closed/out", QoS::AtMostOnce, b""));
     client.publish_for_reason(&message("$queue/jobs", QoS::AtLeastOnce, b""));
+    let mut not_text = message("open/text", QoS::AtLeastOnce, b"\xff");
+    not_text.properties.payload_is_utf8 = Some(true);
+    let reason = client.publish_for_reason(&not_text);
+    assert_eq!(reason, ReasonCode::PayloadFormatInvalid);
     let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
     client.subscribe(&[("closed/in", options), ("$exclusive/open", options)]);
     client.send_publish(&message("open/large", QoS::AtMostOnce, &[0; 4_096]));
@@ -133,6 +137,7 @@ fn check_requests(node: &Node) {
         ("disconnected_packet_too_large", "exceeds the limit"),
         ("publish_denied", "closed/out"),
         ("publish_invalid", "$queue/jobs"),
+        ("payload_invalid", "open/text"),
         ("subscription_denied", "closed/in"),
         ("subscription_refused", "$exclusive/open"),
     ] {

@@ -281,6 +281,25 @@ fn abandoned_handshake_is_a_refusal_but_a_tcp_probe_is_not() {
 }
 
 #[test]
+fn leaving_right_after_the_handshake_is_evidence_but_no_refusal() {
+    let ca = TestCa::generate();
+    let broker = tls_broker(server_config(&ca));
+    for (data, expected) in [(&b"\x10"[..], 0), (&b""[..], 1)] {
+        let mut stream = wrap_tls(connect(broker.address), &ca.client_config());
+        while stream.conn.is_handshaking() {
+            stream.conn.complete_io(&mut stream.sock).unwrap();
+        }
+        stream.write_all(data).unwrap();
+        stream.flush().unwrap();
+        stream.sock.shutdown(Shutdown::Write).unwrap();
+        stream.sock.read_to_end(&mut Vec::new()).unwrap();
+        let metrics = broker.broker().metrics();
+        assert_eq!(metrics.refusals.failed_handshakes(&[]).len(), expected);
+        assert!(metrics.refusals.totals().contains(&("tls_handshake", 0)));
+    }
+}
+
+#[test]
 fn certificate_reload_affects_only_new_connections() {
     let ca = TestCa::generate();
     let broker = tls_broker(server_config(&ca));
