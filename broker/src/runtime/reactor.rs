@@ -72,6 +72,7 @@ use crate::state::mailbox::{Dispatch, GroupResponse, ReactorEvent, Recipient, St
 use crate::state::session::{Loss, Sessions};
 use crate::state::turn::{Effect, Timer, Turn};
 use crate::telemetry::health::Pressure;
+use crate::telemetry::incidents::{Occurrence, RequestFailure};
 use crate::util::ids::{ConnectionKey, LeasePeriod, ReactorNumber, SessionHandle, SessionKey};
 use crate::util::{Sweep, TenantSweeps, handler};
 
@@ -684,6 +685,11 @@ impl Reactor {
                     self.connections
                         .charge_aliased_topic(key, topic.len(), &self.turn);
                 }
+            }
+            Output::PayloadRefused(inbound) => {
+                let failure = RequestFailure::PayloadInvalid;
+                let occurrence = Occurrence::once(inbound.topic(), "");
+                self.sessions.record_incident(session, failure, occurrence);
             }
             Output::Subscribe(request) => self
                 .subscribe_handler()

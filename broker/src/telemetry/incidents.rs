@@ -7,8 +7,10 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_model::access::UserName;
 use quorate_model::fair_map::FairMap;
+use quorate_model::ids::{NodeId, TenantId};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::event::DisconnectCause;
 use tokio::time::Instant;
@@ -36,6 +38,7 @@ pub enum IncidentKind {
 pub enum RequestFailure {
     PublishDenied,
     PublishInvalid,
+    PayloadInvalid,
     PublishRefused,
     /// The message was delivered, but not retained or not captured by an object.
     PublishNotStored,
@@ -278,6 +281,32 @@ impl SessionIncidents {
     }
 }
 
+/// The QoS 0 messages that this node has dropped instead of forwarding them. It does not know their
+/// subscribers, so they are recorded by tenant and destination.
+#[derive(Debug, Default)]
+pub struct ForwardIncidents(Mutex<Incidents<TenantId, NodeId>>);
+
+impl ForwardIncidents {
+    #[cold]
+    pub(crate) fn record(&self, destination: NodeId, topic: &str) {
+        let key = (TenantId::of(topic), destination);
+        let source = (IpAddr::V6(Ipv6Addr::UNSPECIFIED), None);
+        let occurrence = Occurrence::once(topic, "");
+        self.0
+            .lock()
+            .record(key, source, occurrence, Instant::now());
+    }
+
+    /// By destination. The incidents have no meaningful address.
+    pub fn of(&self, tenant: TenantId) -> Vec<(NodeId, Incident)> {
+        let incidents = self.0.lock();
+        let selected = incidents.select(&(tenant..=tenant)).into_iter();
+        selected
+            .map(|(node, incident)| (node, incident.clone()))
+            .collect()
+    }
+}
+
 /// One IPv6 host can use a whole /64.
 fn network(address: IpAddr) -> IpAddr {
     match address {
@@ -316,6 +345,19 @@ mod tests {
         assert_eq!(burst, ["1 a", "2 a", "3 ab", "4 abc", "5 abc"]);
         assert_eq!(record("e", start + REFRESH_INTERVAL), "6 bce");
         assert_eq!(record("f", start + REFRESH_INTERVAL + MAX_GAP), "1 f");
+    }
+
+    #[test]
+    fn dropped_forwards_are_shown_only_to_their_tenant() {
+        let incidents = ForwardIncidents::default();
+        let tenant = TenantId::new(1);
+        for node in [7, 7, 8] {
+            incidents.record(NodeId::new(node), &tenant.qualify_topic("a"));
+        }
+        let recorded = incidents.of(tenant).into_iter();
+        let counts = Vec::from_iter(recorded.map(|(node, incident)| (node.get(), incident.count)));
+        assert_eq!(counts, [(7, 2), (8, 1)]);
+        assert!(incidents.of(TenantId::DEFAULT).is_empty());
     }
 
     #[test]

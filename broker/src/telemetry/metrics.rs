@@ -12,6 +12,7 @@ use quorate_mqtt::time::MonotonicTime;
 
 use crate::telemetry::descriptors::Descriptors;
 use crate::telemetry::health::Health;
+use crate::telemetry::incidents::ForwardIncidents;
 use crate::telemetry::reader_lag::ReaderLag;
 use crate::telemetry::refusals::Refusals;
 use crate::util::{Clock, PreciseTime};
@@ -102,6 +103,7 @@ pub struct Metrics {
     pub rejected_frames: AtomicU64,
     /// QoS 0 messages dropped because the destination node was unreachable or its queue was full.
     pub not_forwarded: AtomicU64,
+    pub forward_incidents: ForwardIncidents,
     /// SUBSCRIBE packets that were refused because a node had not applied them in time.
     pub visibility_timeouts: AtomicU64,
 }

@@ -228,6 +228,20 @@ impl Refusals {
         records.newest.record(network(address), client, refused);
     }
 
+    /// A client has hung up right after its TLS handshake. Some stacks check the certificate only
+    /// then, but health checks do the same, so this is only evidence for a diagnosis.
+    pub(crate) fn record_unused_tls(&self, address: IpAddr) {
+        let address = address.to_canonical();
+        let detail = "TLS: the client left right after the handshake; it may not accept the \
+                      listener's certificate, or be a health check";
+        let key = (address, RefusalCause::TlsHandshake);
+        let occurrence = Occurrence::once("", detail);
+        let mut records = self.records.lock();
+        records
+            .handshakes
+            .record(key, (address, None), occurrence, Instant::now());
+    }
+
     /// The latest refusals of the client ID, by cause and address.
     pub fn refused_logins(&self, client: &ClientId) -> Vec<(RefusalCause, Incident)> {
         let client = content_hash(client.as_str().as_bytes());

@@ -212,7 +212,15 @@ impl Session {
         self.unacked_qos1 += u16::from(publish.qos != QoS::ExactlyOnce);
         if let Some(reason) = payload_format_error(&publish) {
             // Reject only this message; the packet is well-formed, so the connection stays open.
-            return self.send_ack_in_order(token, slot, reason, outbox);
+            return match self.send_ack_in_order(token, slot, reason, outbox) {
+                Output::Nothing => Output::PayloadRefused(InboundPublish {
+                    publish,
+                    aliased_topic,
+                    ack_token: None,
+                    already_delivered: false,
+                }),
+                output => output,
+            };
         }
         match publish.qos {
             // For QoS 2 the session keeps the slot, because a retransmission after a reconnect gets

@@ -52,6 +52,9 @@ pub enum Output<'a> {
     Nothing,
     /// Route the message and, if it has an ack token, respond with [`Input::PublishResult`].
     Publish(InboundPublish<'a>),
+    /// The session has refused a message whose payload is not the UTF-8 that it is declared to be.
+    /// Only for reports: it has no ack token, and needs no response.
+    PayloadRefused(InboundPublish<'a>),
     /// The outcome of a delivery, and the number of older queued messages evicted for it.
     Delivered {
         outcome: DeliveryOutcome,

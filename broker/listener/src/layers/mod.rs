@@ -176,6 +176,12 @@ impl Layers {
             && self.tls.as_ref().is_some_and(|tls| tls.is_mid_handshake())
     }
 
+    /// Whether the TLS handshake has completed, and neither data nor an error has followed it.
+    pub fn is_tls_unused(&self) -> bool {
+        matches!(self.close_reason, None | Some(LayerCloseReason::Closed))
+            && self.tls.as_ref().is_some_and(|tls| tls.is_unused())
+    }
+
     /// The names in the client's certificate, if this node or the proxy has verified one.
     pub fn client_names(&self) -> Option<&ClientNames> {
         self.client_names.as_deref()

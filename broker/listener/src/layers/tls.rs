@@ -32,6 +32,7 @@ pub(super) struct TlsLayer {
     buffered_bytes: usize,
     /// `poll_established` has already reported the end of the handshake.
     is_established: bool,
+    has_received_data: bool,
     started: UnixTime,
 }
 
@@ -60,6 +61,7 @@ impl TlsLayer {
             write_limit: None,
             buffered_bytes: 0,
             is_established: false,
+            has_received_data: false,
         })
     }
 
@@ -120,6 +122,7 @@ impl TlsLayer {
             let processed = self.session.process_new_packets();
             let plaintext_before = plaintext.len();
             self.drain_plaintext(plaintext);
+            self.has_received_data |= plaintext.len() > plaintext_before;
             match processed {
                 Err(error) => return Some(error.into()),
                 Ok(state) if state.peer_has_closed() => return Some(LayerCloseReason::Closed),
@@ -167,6 +170,10 @@ impl TlsLayer {
 
     pub(super) const fn is_mid_handshake(&self) -> bool {
         self.hello.is_none() && !self.is_established
+    }
+
+    pub(super) const fn is_unused(&self) -> bool {
+        self.is_established && !self.has_received_data
     }
 
     /// Returns `Some` exactly once, after the handshake completes. The inner value holds the names

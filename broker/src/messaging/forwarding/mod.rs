@@ -251,8 +251,9 @@ impl ForwardHandler<'_> {
             // any QoS.
             let drops_qos0 = !matches!(load, Load::Normal | Load::Congested);
             if drops_qos0 && message.meta.qos == QoS::AtMostOnce && ack_id.is_none() {
-                let not_forwarded = &self.shared.metrics.not_forwarded;
-                not_forwarded.fetch_add(1, Ordering::Relaxed);
+                let metrics = &self.shared.metrics;
+                metrics.not_forwarded.fetch_add(1, Ordering::Relaxed);
+                metrics.forward_incidents.record(*node, message.topic);
                 let subject = Subject::message(None, message);
                 self.shared.tracer.record(TraceKind::Dropped, subject, || {
                     format!("not forwarded: the link to node {node} is congested")

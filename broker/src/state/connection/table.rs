@@ -418,12 +418,21 @@ impl Connections {
     /// TCP health check sends no ClientHello, and so is not recorded.
     fn record_abandoned_handshake(&self, key: ConnectionKey, now: MonotonicTime) {
         let connection = self.get(key).filter(|connection| !connection.is_closing());
-        let layers = connection.and_then(|connection| connection.layers.as_ref());
-        if layers.is_some_and(|layers| layers.is_mid_tls_handshake()) {
+        let Some(connection) = connection else {
+            return;
+        };
+        let Some(layers) = &connection.layers else {
+            return;
+        };
+        if layers.is_mid_tls_handshake() {
             let detail = "TLS: the client left during the handshake; it may not trust the \
                           listener's certificate";
             let refusal = Refusal::before_connect(RefusalCause::TlsHandshake, &detail);
             self.record_refusal(key, refusal, now);
+        } else if layers.is_tls_unused() {
+            self.metrics
+                .refusals
+                .record_unused_tls(connection.peer.ip());
         }
     }
 

@@ -22,7 +22,7 @@ pub(super) struct RecordingOutbox {
 /// Describes an output for the broker, or returns `None` if it adds nothing to the trace.
 pub(super) fn describe_output(output: &Output<'_>) -> Option<String> {
     Some(match output {
-        Output::Nothing => return None,
+        Output::Nothing | Output::PayloadRefused(_) => return None,
         Output::Publish(inbound) => describe_inbound(inbound),
         Output::Delivered { outcome, dropped } => {
             let dropped = match dropped {

@@ -137,6 +137,11 @@ fn request(failure: RequestFailure) -> Finding {
             "Avoid reserved prefixes such as `$queue/`, stay within `mqtt.max_topic_levels`, and \
              write delays as `$delayed/SECONDS/TOPIC`.",
         ),
+        RequestFailure::PayloadInvalid => (
+            "payload_invalid",
+            "Its publishes were refused because their payloads were not valid UTF-8",
+            "Send valid UTF-8, or do not set the Payload Format Indicator.",
+        ),
         RequestFailure::PublishRefused => (
             "publish_refused",
             "Its publishes were refused",
@@ -313,6 +318,16 @@ pub(super) fn backlog_loss(cause: DropCause) -> Finding {
         ),
     };
     finding(name, Critical, summary, action)
+}
+
+pub(super) fn not_forwarded() -> Finding {
+    finding(
+        "not_forwarded",
+        Warning,
+        "QoS 0 messages, possibly for this client, were dropped on the way to its node",
+        "Look for a congested or broken link with `quorate cluster alarms`. Publish at QoS 1 what \
+         must not be lost.",
+    )
 }
 
 pub(super) fn old_password() -> Finding {

@@ -126,6 +126,7 @@ impl Evidence {
     fn failures(&self) -> Vec<(Stage, Finding)> {
         let nodes = self.nodes.iter();
         let mut all: Vec<_> = nodes.flat_map(|(_, records)| &records.failures).collect();
+        all.extend(self.not_forwarded());
         all.sort_by(|(_, a), (_, b)| last_time(b).cmp(last_time(a)));
         let mut combined: Vec<(Stage, Finding)> = Vec::new();
         for (stage, failure) in all {
@@ -147,6 +148,21 @@ impl Evidence {
             }
         }
         combined
+    }
+
+    /// The drops on the way to the client's node that can have cost it a message.
+    fn not_forwarded(&self) -> Vec<&(Stage, Finding)> {
+        let (Some(held), Some(session)) = (&self.held, self.connection()) else {
+            return Vec::new();
+        };
+        if session.subscriptions == 0 {
+            return Vec::new();
+        }
+        let nodes = self.nodes.iter();
+        nodes
+            .filter_map(|(_, records)| records.not_forwarded.get(&held.node))
+            .filter(|(_, failure)| last_time(failure) >= session.since.as_str())
+            .collect()
     }
 
     /// Lowers the severity of a failure that is old, overcome, or possibly another client's.
@@ -609,6 +625,33 @@ mod tests {
         failure.occurrences.as_mut().unwrap().address = Some("10.0.0.2".to_owned());
         evidence.addresses.push(IpAddr::from([10, 0, 0, 1]));
         assert_eq!(severity(&evidence), Warning);
+    }
+
+    #[test]
+    fn drop_between_nodes_concerns_those_subscribed_at_its_destination_by_then() {
+        for (node, subscriptions, since, expected) in [
+            ("rep1", 1, NOW - 2, 1),
+            ("rep2", 1, NOW - 2, 0),
+            ("rep1", 0, NOW - 2, 0),
+            ("rep1", 1, NOW, 0),
+        ] {
+            let mut evidence = failed_at(Stage::Session, &[NOW - 1]);
+            let records = &mut evidence.nodes[0].1;
+            let failure = records.failures.remove(0);
+            records.not_forwarded.insert("rep1".to_owned(), failure);
+            let session = serde_json::json!({
+                "connected": true, "protocol": "5.0", "keepalive_timeout_s": 0, "expiry_s": 0,
+                "queued": 0, "inflight": 0, "subscriptions": subscriptions, "filters": [],
+                "subscription_details": [], "messages": [], "listener": "tcp.default", "epoch": 1,
+                "since": Timestamp::new(since).rfc3339(),
+            });
+            evidence.held = Some(ClientInfo {
+                id: String::new(),
+                node: node.to_owned(),
+                session: Some(serde_json::from_value(session).unwrap()),
+            });
+            assert_eq!(evidence.failures().len(), expected);
+        }
     }
 
     #[test]

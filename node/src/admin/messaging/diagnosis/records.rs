@@ -1,5 +1,6 @@
 //! What one node knows about a client.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::UNIX_EPOCH;
 
@@ -20,6 +21,9 @@ use crate::admin::local_node::LocalNode;
 pub(in crate::admin) struct NodeRecords {
     pub(super) started: String,
     pub(super) failures: Vec<(Stage, Finding)>,
+    /// The tenant's messages that were dropped on the way to another node, by that node's name.
+    #[serde(default)]
+    pub(super) not_forwarded: BTreeMap<String, (Stage, Finding)>,
     /// What holds up the client's connection now; `None` unless it is connected to this node.
     pub(super) conditions: Option<Vec<Finding>>,
     pub(super) has_overflowed: bool,
@@ -66,6 +70,17 @@ pub(in crate::admin) async fn local_records(
         return Ok(records);
     };
 
+    let node_name = node.node_names();
+    for (destination, incident) in broker.metrics().forward_incidents.of(tenant) {
+        let mut finding = with_incident(node, catalog::not_forwarded(), incident);
+        if let Some(occurrences) = &mut finding.occurrences {
+            occurrences.address = None;
+        }
+        let failure = (Stage::Session, finding);
+        records
+            .not_forwarded
+            .insert(node_name(destination), failure);
+    }
     let mut add = |stage: Stage, finding: Finding, incident: Incident| {
         let finding = with_incident(node, finding, incident);
         records.failures.push((stage, finding));
