@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Packet;
+use serde_json::Value;
 
 use super::{cli_with_key, wait_serving};
 use crate::support::client::{Client, connect_v5, message};
@@ -19,6 +20,7 @@ use crate::support::mqtt::{
     resume, retained_message, subscribed,
 };
 use crate::support::node::Node;
+use crate::support::wait::wait_for_value;
 
 fn back_up(node: &Node, file: &Path) {
     node.run_cli(&["backup", "create", file.to_str().unwrap()])
@@ -75,6 +77,10 @@ fn restored_cluster_has_all_data_and_accepts_new_members() {
     restore(&first, &file).expect_success();
     let mut new = Cluster::new(vec![first.started()]);
     assert_ne!(new.cores[0].status().unwrap().cluster_id, old_id);
+    wait_for_value("the session's lag", Some(200), || {
+        let shown = new.cores[0].cli("session show device --json").stdout;
+        serde_json::from_str::<Value>(&shown).ok()?["lag"].as_u64()
+    });
     for name in ["new2", "new3"] {
         new.add(Node::start_standalone(base_dir, name));
     }
