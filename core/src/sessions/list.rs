@@ -13,6 +13,7 @@ use quorate_model::protocol::control::{
 };
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::session::report::SessionReport;
+use quorate_model::state::Rebuild;
 use quorate_transport::LogError;
 
 use crate::message_log::server::LogServer;
@@ -100,6 +101,10 @@ pub(crate) async fn list(
     );
     let backlogs = measure_backlogs(log, revision, &readers).await;
     for (session, backlog) in listing.sessions.iter_mut().zip(backlogs) {
+        // The offsets that a restore or recovery has skipped are no messages.
+        if Rebuild::lies_between(0, session.lag) {
+            session.lag = backlog.messages;
+        }
         session.backlog = Some(backlog);
     }
     if is_by_backlog {

@@ -55,7 +55,7 @@ impl Rebuild {
             .max(self.time.get().saturating_mul(1_000))
     }
 
-    /// Whether two revisions, or two incarnations, are separated by the jump of a recovery.
+    /// Whether two revisions, offsets or incarnations are separated by the jump of a recovery.
     pub const fn lies_between(earlier: u64, later: u64) -> bool {
         later.saturating_sub(earlier) > JUMP / 2
     }

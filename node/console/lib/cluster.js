@@ -71,6 +71,16 @@ export function stateBadge(state) {
   return status(humanise(state), stateTone(state));
 }
 
+/** @param {Api.TopologyNode} node */
+export function nodeStateLabel(node) {
+  return isDown(node) && node.suspended ? 'Suspended' : humanise(node.state);
+}
+
+/** @param {Api.TopologyNode} node */
+export function nodeStateBadge(node) {
+  return status(nodeStateLabel(node), stateTone(node.state));
+}
+
 /**
  * Returns what a node reports to be wrong with it, other than its links.
  *

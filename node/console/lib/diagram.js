@@ -1,11 +1,19 @@
 /** The live topology diagram: SVG links between nodes that are ordinary hyperlinks. */
 
-import { isCore, isDown, nodeProblems, stateBadge, stateTone, topology } from './cluster.js';
+import {
+  isCore,
+  isDown,
+  nodeProblems,
+  nodeStateBadge,
+  nodeStateLabel,
+  stateTone,
+  topology,
+} from './cluster.js';
 import { status, untrusted } from './components.js';
 import { layOut } from './diagram-layout.js';
 import { h, onResize, patch } from './dom.js';
 import { drainLabel, drainProgress } from './drain.js';
-import { compact, count, humanise, plural, printable } from './format.js';
+import { compact, count, plural, printable } from './format.js';
 import { icon } from './icons.js';
 import { resourceView } from './resource.js';
 import { href } from './router.js';
@@ -103,7 +111,7 @@ function nodeBox(box, label) {
   const tone = problems.length > 0 || drain ? 'warn' : stateTone(node.state);
   const summary = [
     printable(node.name),
-    humanise(node.state),
+    nodeStateLabel(node),
     drain && `${drainLabel(node)} (${drainProgress(drain)})`,
     node.details?.follows &&
       node.state !== 'leader' &&
@@ -155,7 +163,7 @@ function cardContent(node, label) {
   return [
     h('span.node-icon', icon(nodeProblems(node).length > 0 ? 'warn' : roleIcon)),
     h('span.node-name', untrusted(label)),
-    details?.drain ? status(drainLabel(node), 'warn') : stateBadge(node.state),
+    details?.drain ? status(drainLabel(node), 'warn') : nodeStateBadge(node),
     h('span.node-metrics', isDown(node) ? 'Not responding' : metrics),
   ];
 }

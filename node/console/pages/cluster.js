@@ -4,7 +4,7 @@ import {
   isCore,
   isDown,
   nodeProblems,
-  stateBadge,
+  nodeStateBadge,
   topology,
 } from '../lib/cluster.js';
 import { badge, card, inline, nodeLink } from '../lib/components.js';
@@ -32,7 +32,7 @@ const NODES = {
   columns: [
     column('Node', (node) => nodeLink(node.name)),
     column('Roles', (node) => capitalise(node.roles.join(', '))),
-    column('State', (node) => inline(stateBadge(node.state), drainStatus(node), warnings(node))),
+    column('State', (node) => inline(nodeStateBadge(node), drainStatus(node), warnings(node))),
     column('Follows', (node) => nodeLink(node.state !== 'leader' && node.details?.follows)),
     countColumn('Revision', (node) => node.details?.revision),
     countColumn('Lag', (node) => node.lag),

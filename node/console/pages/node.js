@@ -1,4 +1,10 @@
-import { forceLeaveButton, isCore, nodeProblems, stateBadge, topology } from '../lib/cluster.js';
+import {
+  forceLeaveButton,
+  isCore,
+  nodeProblems,
+  nodeStateBadge,
+  topology,
+} from '../lib/cluster.js';
 import {
   card,
   emptyState,
@@ -113,7 +119,7 @@ function membership(node) {
   return card(
     { title: 'Membership' },
     facts([
-      ['State', stateBadge(node.state)],
+      ['State', nodeStateBadge(node)],
       ['Roles', capitalise(node.roles.join(', '))],
       node.zone && ['Zone', node.zone],
       ['Marked as', node.marked_up ? 'Up' : 'Down'],

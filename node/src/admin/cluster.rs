@@ -247,6 +247,7 @@ fn member_status(member: &Member, report: Option<&NodeReport>, max_applied: u64)
         roles: role_names(member.roles),
         zone: None,
         state: report.map_or(NodeState::Down, |report| node_state(report.role)),
+        suspended: member.is_suspended(),
         revision: report.map(|report| report.applied),
         lag: report.map(|report| max_applied.saturating_sub(report.applied)),
         clients: report.and_then(|report| report.clients),

@@ -47,7 +47,7 @@ fn node_table(nodes: &[TopologyNode]) -> Table<'_, TopologyNode> {
     Table::new(nodes)
         .left("NODE", |node| &node.name)
         .left("ROLES", |node| node.roles.join(","))
-        .left("STATE", |node| state_cell(node.state))
+        .left("STATE", |node| state_cell(node.state, node.suspended))
         .left("FOLLOWS", detail(|details| details.follows.clone()))
         .right("LAG", |node| Cell::optional(node.lag))
         .right(

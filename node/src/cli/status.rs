@@ -145,7 +145,7 @@ fn table(nodes: &[NodeStatus]) -> Table<'_, NodeStatus> {
     let table = Table::new(nodes)
         .left("NODE", |node| &node.name)
         .left("ROLES", |node| node.roles.join(","))
-        .left("STATE", |node| state_cell(node.state))
+        .left("STATE", |node| state_cell(node.state, node.suspended))
         .right("REVISION", |node| Cell::optional(node.revision))
         .right("LAG", |node| Cell::optional(node.lag))
         .right("CLIENTS", |node| Cell::optional(node.clients))
@@ -156,7 +156,7 @@ fn table(nodes: &[NodeStatus]) -> Table<'_, NodeStatus> {
     table.left("ZONE", |node| Cell::optional(node.zone.as_ref()))
 }
 
-pub(super) fn state_cell(state: NodeState) -> Cell {
+pub(super) fn state_cell(state: NodeState, is_suspended: bool) -> Cell {
     match state {
         NodeState::Leader => Cell::new("leader", Tone::Good),
         NodeState::Follower => Cell::new("follower", Tone::Plain),
@@ -165,6 +165,7 @@ pub(super) fn state_cell(state: NodeState) -> Cell {
         NodeState::Ready => Cell::new("ready", Tone::Plain),
         NodeState::CatchingUp => Cell::new("catching up", Tone::Warning),
         NodeState::Fenced => Cell::new("fenced", Tone::Bad),
+        NodeState::Down if is_suspended => Cell::new("suspended", Tone::Bad),
         NodeState::Down => Cell::new("down", Tone::Bad),
     }
 }
@@ -216,6 +217,7 @@ mod tests {
             roles: vec![role.to_owned()],
             zone: None,
             state,
+            suspended: false,
             revision,
             lag: revision.map(|revision| 16_726 - revision),
             clients: (role == "replicant").then_some(12),
@@ -296,6 +298,15 @@ rep1@127.0.0.1   replicant  catching up     15910  816       12  0.1.0
             text.ends_with("\nrep1@127.0.0.1: a thread is stuck\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn silent_node_is_shown_as_suspended_until_it_is_marked_down() {
+        let mut status = healthy_status();
+        status.nodes[2].suspended = true;
+        assert!(!render(&status, PLAIN).contains("suspended"));
+        status.nodes[2].state = NodeState::Down;
+        assert!(render(&status, PLAIN).contains("suspended"));
     }
 
     #[test]

@@ -27,6 +27,7 @@ fn status() -> ClusterStatus {
         roles: vec!["core".to_owned()],
         zone: None,
         state,
+        suspended: false,
         revision: Some(42),
         lag: Some(0),
         clients: None,

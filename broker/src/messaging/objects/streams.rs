@@ -127,8 +127,8 @@ struct Reader {
     stored: Option<(ObjectId, StreamPosition)>,
     /// The reader is in `uncommitted`.
     is_uncommitted: bool,
-    /// When the latest message that was offered to the reader had been stored. `None` before the
-    /// first, and in a tail.
+    /// When the latest message that was offered to the reader had been stored. Before the first,
+    /// when the reader was added. `None` in a tail.
     behind_at: Option<Timestamp>,
     lag: LagGauge,
 }
@@ -417,9 +417,10 @@ impl StreamHandler<'_> {
             needs_empty_queue: false,
             stored,
             is_uncommitted: false,
-            behind_at: None,
+            behind_at: Some(self.shared.control.cluster_time()),
             lag: self.shared.metrics.reader_lag.register(stream.id),
         };
+        reader.update_lag();
         self.streams.readers.insert(id, reader);
         self.streams.due.push_back(id);
         self.streams.moved.insert(id);

@@ -65,6 +65,9 @@ pub struct NodeStatus {
     pub zone: Option<String>,
     /// Raft role of a core, or readiness of a replicant.
     pub state: NodeState,
+    /// Whether the other nodes have stopped waiting for it, but have not yet marked it down.
+    #[serde(default)]
+    pub suspended: bool,
     /// Last revision (Raft log index) that the node has applied; null if it did not respond.
     pub revision: Option<u64>,
     /// Number of revisions it trails the most advanced node by; null if it did not respond.

@@ -49,6 +49,9 @@ pub struct TopologyNode {
     /// Whether the cluster regards the node as up. It marks a node that serves clients down when
     /// its lease expires.
     pub marked_up: bool,
+    /// Whether the other nodes have stopped waiting for it, but have not yet marked it down.
+    #[serde(default)]
+    pub suspended: bool,
     /// Quorate version of the node.
     pub version: String,
     /// Transport addresses at which other nodes reach it, separated by commas.

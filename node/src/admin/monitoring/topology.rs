@@ -219,6 +219,7 @@ fn assemble(
             zone: None,
             state: report.map_or(NodeState::Down, |report| report.state),
             marked_up: member.is_up(),
+            suspended: member.is_suspended(),
             version: member.version.clone(),
             address: member.addresses.join(", "),
             lag: details.as_ref().map(|details| newest - details.revision),
