@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use quorate_admin::api::{NodeState, Phase, RecoveryPlan, ShardInfo, Topology};
+use quorate_admin::api::{
+    NodeState, PersistentSessionInfo, Phase, RecoveryPlan, ShardInfo, Topology,
+};
 
 use super::wait_serving;
 use crate::support::cluster::Cluster;
@@ -59,6 +61,19 @@ fn revision(core: &Node) -> u64 {
     })
 }
 
+/// The second within its hour at which an offline session expires.
+fn expiry_second(core: &Node, client: &str) -> u32 {
+    let time = wait_until("the session has a deadline", || {
+        let output = core.cli(&format!("session show {client} --json"));
+        let session: PersistentSessionInfo =
+            serde_json::from_str(&output.stdout).map_err(|error| error.to_string())?;
+        session.expires.ok_or(output.stdout)
+    });
+    let minute: u32 = time[14..16].parse().unwrap();
+    let second: u32 = time[17..19].parse().unwrap();
+    60 * minute + second
+}
+
 fn lose(cluster: &mut Cluster, count: usize) -> Vec<Node> {
     let mut lost: Vec<Node> = (0..count).map(|_| cluster.remove(0)).collect();
     lost.iter_mut().for_each(Node::kill);
@@ -85,6 +100,10 @@ fn one_survivor_of_three_recovers_and_shuts_out_the_others() {
     let mut cluster = cluster_with_backlog(directory.path(), 3);
     let refused = cluster.cores[0].cli("cluster recover --yes");
     assert!(refused.expect_failure(77).contains("nothing to recover"));
+    // Without a backlog, it stays in the replicant's memory.
+    offline_session(cluster.address(0), "idle");
+    let deadline = expiry_second(&cluster.cores[2], "idle");
+    catch_up(&cluster, directory.path(), "idle");
 
     let mut lost = lose(&mut cluster, 2);
     let unconfirmed = cluster.cores[0].cli("cluster recover");
@@ -107,6 +126,9 @@ fn one_survivor_of_three_recovers_and_shuts_out_the_others() {
     }
     expect_backlog_and_new_messages(&cluster);
     cluster.add(Node::start_standalone(directory.path(), "core4"));
+    // The offset of the clocks, with which it is shown, may have changed slightly.
+    let moved = expiry_second(&cluster.cores[0], "idle").abs_diff(deadline);
+    assert!(moved <= 1 || moved == 3_599, "it moved by {moved} s");
     assert!(
         cluster.cores[1]
             .cli("audit list")
