@@ -29,6 +29,7 @@ use quorate_model::ids::{Epoch, Revision};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::{PreviousWill, Will, WillId};
 use quorate_model::session::{SessionGrant, SessionRequest};
+use quorate_model::state::Rebuild;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply};
 use quorate_model::topic::filter::TopicFilter;
@@ -358,9 +359,14 @@ impl OwnershipHandler<'_> {
             // The claim also added routes for the session's subscriptions.
             return subscribe::drop_unused_routes(grant, self.shared, self.turn);
         }
+        // A recovery gives every session a new epoch. Another claim would only be undone as above,
+        // and that would start the expiry interval of an offline session again.
+        let is_obsolete = entry.connection.is_none()
+            && entry.persistent.is_some()
+            && precedes_recovery(entry.epoch, self.shared);
         match reply {
             // The client has no owner: the cluster dropped this node's claim. Claim it afresh.
-            Reply::Rejected(Rejection::ClaimLost { current: None }) => {
+            Reply::Rejected(Rejection::ClaimLost { current: None }) if !is_obsolete => {
                 // The rejected claim stored no will, so undo the change that `reclaim` made.
                 entry.has_stored_will = reclaim.had_stored_will;
                 let epoch = Some(entry.epoch);
@@ -382,7 +388,7 @@ impl OwnershipHandler<'_> {
                     self.releases.finish(number, granted_epoch, self.turn);
                     self.on_reclaimed(&reclaim, &reply);
                 }
-                // Another node owns the client or is publishing its will.
+                // Another node owns the client or is publishing its will, or the copy is obsolete.
                 None => {
                     self.releases.finish(number, None, self.turn);
                     self.lifecycle_handler().end_taken_over_session(session);
@@ -662,6 +668,12 @@ fn settle_replaced_will(reclaim: &Reclaim, reply: &Reply, turn: &mut Turn) {
         Some(will) => publish_previous_will(&reclaim.client, will, turn),
         None => {}
     }
+}
+
+fn precedes_recovery(epoch: Epoch, shared: &Shared) -> bool {
+    let mut revision = Revision::default();
+    shared.control.view(&mut |view| revision = view.revision());
+    Rebuild::lies_between(epoch.revision().get(), revision.get())
 }
 
 fn previous_will(reply: &Reply) -> Option<&PreviousWill> {
