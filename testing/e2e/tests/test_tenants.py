@@ -487,6 +487,11 @@ def client_ids(operator, tenant):
     return [client["id"] for client in operator.get("/clients", tenant=tenant)["clients"]]
 
 
+def refused_ids(operator, tenant):
+    entries = operator.get("/disconnects", tenant=tenant)["disconnects"]
+    return {entry["client"] for entry in entries if entry.get("refusal") and entry["client"]}
+
+
 def assert_only_known_tenants_enter(operator, password_for):
     def connect(client_id, tenant):
         return mqtt.connect(operator.node, client_id, user="dev", password=password_for(tenant))
@@ -507,6 +512,24 @@ def test_token_without_a_known_tenant_is_refused(binary, cleanup):
     assert_only_known_tenants_enter(operator, lambda tenant: token("dev", secret, org=tenant))
     unclaimed = token("dev", secret)
     assert is_refused(lambda: mqtt.connect(operator.node, "stray", user="dev", password=unclaimed))
+
+
+def test_refusal_appears_in_the_tenant_of_the_token(binary, cleanup):
+    secret = "the secret with which the tokens are signed"
+    config = f"""
+        [auth]
+        client_id_pattern = "${{username}}:*"
+        [auth.jwt]
+        secret = "{secret}"
+        tenant_claim = "org"
+    """
+    operator = start_node(binary, cleanup, config)
+    operator.post("/tenants", {"name": "acme"})
+    for client_id, seconds in [("dev:expired", -60), ("misnamed", 3600)]:
+        login = {"user": "dev", "password": token("dev", secret, seconds, org="acme")}
+        assert is_refused(lambda: mqtt.connect(operator.node, client_id, **login))
+    assert refused_ids(operator, "acme") == {"dev:expired", "misnamed"}
+    assert refused_ids(operator, DEFAULT) == set()
 
 
 def test_backend_answer_without_a_known_tenant_is_refused(binary, cleanup):
@@ -552,6 +575,10 @@ def test_ca_of_a_certificate_selects_the_tenant(binary, cleanup, pki, tmp_path, 
         assert client_ids(operator, name) == [f"device-of-{name}"]
     if requires_tenant:
         assert is_refused(lambda: connect("unassigned"))
+    operator.node.cli("tenant", "suspend", "globex")
+    assert is_refused(lambda: connect("globex"))
+    assert refused_ids(operator, "globex") == {"device-of-globex"}
+    operator.node.cli("tenant", "resume", "globex")
     former = connect("globex")
     operator.node.cli("tenant", "update", "globex", "--no-ca")
     former.wait_closed()
