@@ -222,6 +222,20 @@ impl Authenticator {
         Ok(bound.unwrap_or(TenantId::DEFAULT))
     }
 
+    /// The tenant that a token names, or else the prefix of the user name. Nothing is verified, so
+    /// this serves only to report a refusal.
+    pub fn claimed_tenant(
+        &self,
+        user_name: Option<&str>,
+        password: Option<&[u8]>,
+        policy: &Policy,
+    ) -> TenantId {
+        let tenants = policy.tenants();
+        let jwt = self.workers.jwt();
+        let of_token = jwt.and_then(|jwt| jwt.claimed_tenant(user_name, password, tenants));
+        of_token.unwrap_or_else(|| tenants.split_login(user_name.unwrap_or_default()).0)
+    }
+
     /// Whether the listener's clients may use [`scram`](crate::scram).
     pub fn offers_scram(&self, listener: usize, policy: &Policy) -> bool {
         let chains = self.chains.read();

@@ -16,7 +16,7 @@ use key_set::{Fingerprint, KeySet, Keys};
 pub(crate) use keys::{Key, parse_key_set};
 use parking_lot::Mutex;
 use quorate_conf::{JwtConfig, TokenField, resolve_secret};
-use quorate_model::access::{Grant, Method, Principal, UserName};
+use quorate_model::access::{Grant, Method, Principal, Tenants, UserName};
 use quorate_model::ids::{TenantId, Timestamp};
 use quorate_outbound::TlsOptions;
 use serde_json::{Map, Value};
@@ -245,10 +245,30 @@ impl Jwt {
         self.token(login).is_some()
     }
 
+    /// The tenant that a token names, whether or not the token is valid.
+    pub(crate) fn claimed_tenant(
+        &self,
+        user_name: Option<&str>,
+        password: Option<&[u8]>,
+        tenants: &Tenants,
+    ) -> Option<TenantId> {
+        let name = self.config.tenant_claim.as_ref()?;
+        let claims = self.token_in(user_name, password)?.claims().ok()?;
+        tenants.id_of(claims.get(name)?.as_str()?)
+    }
+
     fn token<'a>(&self, login: &'a Login) -> Option<Token<'a>> {
+        self.token_in(login.user_name.as_deref(), login.password.as_deref())
+    }
+
+    fn token_in<'a>(
+        &self,
+        user_name: Option<&'a str>,
+        password: Option<&'a [u8]>,
+    ) -> Option<Token<'a>> {
         let text = match self.config.from {
-            TokenField::Password => str::from_utf8(login.password.as_deref()?).ok()?,
-            TokenField::Username => login.user_name.as_deref()?,
+            TokenField::Password => str::from_utf8(password?).ok()?,
+            TokenField::Username => user_name?,
         };
         Token::parse(text)
     }

@@ -196,9 +196,10 @@ impl HandshakeHandler<'_> {
             return TenantId::DEFAULT;
         };
         let listener = usize::from(connection.anonymous_identity().listener);
-        match self.shared.authenticator.listener_tenant(listener, &policy) {
+        let authenticator = &self.shared.authenticator;
+        match authenticator.listener_tenant(listener, &policy) {
             Ok(tenant) if !tenant.is_default() => tenant,
-            _ => tenants.split_login(connect.user_name.unwrap_or_default()).0,
+            _ => authenticator.claimed_tenant(connect.user_name, connect.password, &policy),
         }
     }
 
@@ -348,6 +349,10 @@ impl HandshakeHandler<'_> {
         let shared = self.shared;
         let connection = self.connections.get(key);
         let listener = usize::from(pending.identity.listener);
+        // Its tenant is the one to see any refusal from here on.
+        if let Ok(Some(principal)) = &verdict {
+            pending.identity.tenant = principal.name.tenant();
+        }
         let verdict = client_id::check(shared, connection, &pending.params.client_id, verdict);
         let admitted = verdict.and_then(|principal| {
             let policy = shared.policy.get();
@@ -683,7 +688,8 @@ impl HandshakeHandler<'_> {
 }
 
 /// What the connection's listener and certificate say about its tenant. `identity` remembers the
-/// certificate's CAs, because finding them again would verify signatures.
+/// certificate's CAs, because finding them again would verify signatures, and their tenant, which
+/// is to see a refusal.
 fn tenancy(
     shared: &Shared,
     connection: &Connection,
@@ -703,6 +709,11 @@ fn tenancy(
         let chain = connection.layers().and_then(Layers::peer_certificates);
         let verified = tls.authorities_of(names, chain);
         authorities = verified.ok_or(Refusal::StaleCertificate)?;
+    }
+    if bound.is_none()
+        && let Some(owner) = policy.tenants().find_by_path(&authorities)
+    {
+        identity.tenant = owner.id;
     }
     let config = listener.config();
     let requires_tenant = config.tls.as_ref().is_some_and(|tls| tls.require_tenant_ca);
