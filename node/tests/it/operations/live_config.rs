@@ -171,6 +171,22 @@ fn listener_is_added_everywhere_or_nowhere_and_stops_no_late_node() {
 }
 
 #[test]
+fn authenticator_is_not_removed_behind_the_back_of_a_stopped_node() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(directory.path(), 1, 1);
+    let core = &cluster.cores[0];
+    core.cli("config set auth.jwt.secret hunter2")
+        .expect_success();
+    cluster.replicants[0].terminate();
+
+    let unset = core.cli("config unset auth.jwt");
+    assert!(unset.expect_failure(64).contains("anonymous clients"));
+    core.cli("config set auth.allow_anonymous false")
+        .expect_success();
+    core.cli("config unset auth.jwt").expect_success();
+}
+
+#[test]
 fn change_that_disconnects_clients_needs_confirmation() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::start_serving(directory.path(), "single", Vec::new());
