@@ -21,7 +21,7 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 use utoipa_axum::routes;
 
-use super::access::blocking;
+use super::access::{blocking, local_policy};
 use super::caller::Caller;
 use super::discard::{self, Loss};
 use super::local_node::{Consistency, HandlerState, LocalNode, Router};
@@ -36,6 +36,9 @@ const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// A longer description of a change is cut off in the audit log.
 const MAX_AUDITED_CHARS: usize = 512;
 const CONFIG_FILE: &str = "configuration file";
+/// These sections and keys decide whether a listener asks for credentials.
+const AUTHENTICATORS: [&str; 3] = ["auth.jwt", "auth.http", "auth.postgres"];
+const PROTECTING_LISTENER_KEYS: [&str; 4] = ["authenticators", "client_ca", "tenant", "verify"];
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -187,6 +190,7 @@ async fn change(
             require_effect(key, &values, &checks)?;
         }
     }
+    require_no_exposure(node, &before, &values, &checks)?;
     // Limits that await a confirmation must not hold up other changes.
     let sets_limits = session_keys(&before) != session_keys(&BTreeMap::from_iter(values.clone()));
     let disconnects = checks.values().flat_map(|check| check.disconnects.clone());
@@ -290,6 +294,63 @@ fn require_effect(
     }
     let problem = Problem::usage(format!("{key}: no running node has this listener"));
     Err(problem.with_hint("to add it, set its `bind` in the same command"))
+}
+
+/// A node refuses a change that would open one of its listeners to anonymous clients as a side
+/// effect. For a node that has not checked it, this refuses any change that might.
+fn require_no_exposure(
+    node: &LocalNode,
+    before: &BTreeMap<String, String>,
+    values: &[(String, String)],
+    checks: &BTreeMap<NodeId, ConfigCheck>,
+) -> Result<(), Problem> {
+    let unchecked = node
+        .members
+        .select(|member| member.roles.is_replicant() && !checks.contains_key(&member.id));
+    let Some(member) = unchecked.first() else {
+        return Ok(());
+    };
+    let after = BTreeMap::from_iter(values.iter().cloned());
+    let Some(key) = weakened_key(before, &after) else {
+        return Ok(());
+    };
+    let policy = local_policy(node)?;
+    let mut tenants = policy.tenants().iter();
+    let has_open_tenant = tenants.any(|tenant| !policy.settings_of(tenant.id).has_had_users);
+    let may_open = match after.get("auth.allow_anonymous").map(String::as_str) {
+        Some("false") => false,
+        // That does not speak for the other tenants.
+        Some(_) => has_open_tenant,
+        None => has_open_tenant || !policy.settings().has_had_users,
+    };
+    if !may_open {
+        return Ok(());
+    }
+    let error = format!(
+        "{key}: {} did not respond, and might then accept anonymous clients; nothing was changed",
+        member.name
+    );
+    let hint = "start or remove that node, or first set auth.allow_anonymous for the cluster";
+    Err(Problem::usage(error).with_hint(hint))
+}
+
+/// A changed key with which some node's listener could lose its last authenticator.
+fn weakened_key<'a>(
+    before: &'a BTreeMap<String, String>,
+    after: &'a BTreeMap<String, String>,
+) -> Option<&'a String> {
+    let keys = before.keys().chain(after.keys());
+    let mut changed = keys.filter(|key| before.get(*key) != after.get(*key));
+    changed.find(|key| {
+        if is_within(key, "listeners") {
+            let name = key.rsplit('.').next().unwrap_or_default();
+            return PROTECTING_LISTENER_KEYS.contains(&name);
+        }
+        // In any notation of an empty string or list.
+        let is_blank = |value: &String| !value.contains(char::is_alphanumeric);
+        let is_cleared = after.get(*key).is_none_or(is_blank);
+        is_cleared && AUTHENTICATORS.iter().any(|section| is_within(key, section))
+    })
 }
 
 async fn await_everywhere(node: &LocalNode, revision: Revision) -> Responses<Option<Vec<String>>> {
