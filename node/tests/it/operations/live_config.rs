@@ -2,14 +2,17 @@
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
 
 use quorate_admin::api::{ClusterConfig, Problem};
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
+use rustls::{ClientConnection, StreamOwned};
 
 use super::wait_serving;
-use crate::support::client::{Client, connect_v5};
+use crate::support::ca::TestCa;
+use crate::support::client::{Client, connect_v5, tcp_connect};
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
 use crate::support::ports::free_port;
@@ -209,6 +212,45 @@ fn change_that_disconnects_clients_needs_confirmation() {
     let set = node.cli("config set auth.allow_anonymous false");
     set.expect_success();
     assert!(set.stderr.contains("disconnects"), "{}", set.stderr);
+    client.expect_disconnect(ReasonCode::NotAuthorized);
+}
+
+#[test]
+fn change_that_takes_a_ca_from_a_listener_needs_confirmation() {
+    let directory = tempfile::tempdir().unwrap();
+    let ca = TestCa::generate();
+    let other_ca = TestCa::generate();
+    let [own, other] = [&ca, &other_ca].map(|ca| ca.file_path("ca.pem"));
+    let both = directory.path().join("both.pem");
+    let bundle = [&own, &other].map(|file| fs::read_to_string(file).unwrap());
+    fs::write(&both, bundle.concat()).unwrap();
+    let key = "listeners.tls.default.client_ca";
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let mut settings = ca.listener_settings("tls.default").to_vec();
+    settings.push(format!("listeners.tls.default.bind={address}"));
+    settings.push(format!("{key}={}", own.display()));
+    let node = Node::start_serving(directory.path(), "single", settings);
+    let identity = ca.issue_client_identity("device");
+    let config = ca.client_config_with(rustls::DEFAULT_VERSIONS, Some(identity), &[]);
+    let session = ClientConnection::new(config, "127.0.0.1".try_into().unwrap()).unwrap();
+    let stream = StreamOwned::new(session, tcp_connect(address));
+    let mut client = Client::from_stream(Box::new(stream), Version::V5);
+    client.connect(&Connect::new(Version::V5, "device"));
+
+    let admin = node.admin_client();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let set = |file: &Path| {
+        let values = [(key.to_owned(), file.display().to_string())].into();
+        runtime.block_on(admin.set_config(&ClusterConfig { values }))
+    };
+    set(&both).unwrap();
+    let refusal = Problem::from(set(&other).unwrap_err());
+    assert!(refusal.discards.is_some(), "{refusal:?}");
+    assert!(refusal.error.contains("loses a CA"), "{refusal:?}");
+    client.expect_nothing_pending();
+
+    let confirmed = node.cli(&format!("config set {key} {} --yes", other.display()));
+    confirmed.expect_success();
     client.expect_disconnect(ReasonCode::NotAuthorized);
 }
 
