@@ -119,3 +119,15 @@ fn metrics_reflect_client_activity() {
         }
     });
 }
+
+#[test]
+fn alarm_history_records_that_all_cores_were_down() {
+    let base_dir = tempfile::tempdir().unwrap();
+    let mut node = Node::start_standalone(base_dir.path(), "core1");
+    node.kill();
+    node.start_as_member();
+    wait_for_value("whether the outage is recorded", true, || {
+        let history = node.cli("cluster alarms --history --json").stdout;
+        history.contains("restarted after an outage")
+    });
+}
