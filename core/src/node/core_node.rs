@@ -645,6 +645,12 @@ impl CoreNode {
         self.active()?.shards.drops.last_overflow()
     }
 
+    /// The cluster time from the last entry before an outage of all cores until the end of that
+    /// outage. Only the first leader after it knows this.
+    pub fn outage(&self) -> Option<Range<Timestamp>> {
+        self.active()?.control.time.outage()
+    }
+
     /// What this node remembers dropping from the client's backlog.
     pub fn backlog_losses(&self, client: &ClientId) -> Vec<(DropCause, BacklogLoss)> {
         self.active()

@@ -6,7 +6,8 @@
 //!
 //! See `docs/design/cluster-time.md` for the protocol and its invariants.
 
-use std::sync::Arc;
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -43,6 +44,8 @@ pub(crate) struct ClusterTime {
     previous_skew_ms: u64,
     /// Whether `clock` has the time of this cluster.
     is_known: watch::Sender<bool>,
+    /// From the last entry until this core resumed the time, if no other had kept it.
+    outage: OnceLock<Range<Timestamp>>,
 }
 
 /// Another core's response.
@@ -65,12 +68,17 @@ impl ClusterTime {
             wall_clock,
             previous_skew_ms,
             is_known: watch::Sender::new(is_known),
+            outage: OnceLock::new(),
         }
     }
 
     pub(crate) fn get(&self) -> Option<Timestamp> {
         let is_known = *self.is_known.borrow();
         is_known.then(|| self.clock.now())
+    }
+
+    pub(crate) fn outage(&self) -> Option<Range<Timestamp>> {
+        self.outage.get().cloned()
     }
 
     /// A report without the cluster time may be used to measure an outage, so the previous skew is
@@ -152,6 +160,7 @@ impl ClusterTime {
         let time = offset.resume_at(wall_time).max(state_time);
         self.clock.set(time);
         if state_time != Timestamp::default() {
+            self.outage.get_or_init(|| state_time..time);
             let since_last_entry_s = time.millis_since(state_time) / 1_000;
             tracing::info!(
                 since_last_entry_s,

@@ -2,9 +2,11 @@
 //!
 //! After each sample, the leader compares the active alarms with the open periods in the cluster
 //! state, and commits the difference. Nothing can be committed without a quorum, so every core
-//! remembers when it had none, and commits that afterwards.
+//! remembers when it had none, and commits that afterwards. If all have restarted, the first leader
+//! commits that there was an outage.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use axum::Json;
 use axum::extract::State;
@@ -76,6 +78,7 @@ pub(super) struct Observation {
 /// Runs until the sampler stops.
 pub(super) async fn record(node: &LocalNode, mut observations: mpsc::Receiver<Observation>) {
     let mut recorder = Recorder::new(node.config.node.name.to_string());
+    let mut recorded_restart = None;
     while let Some(observation) = observations.recv().await {
         // The lack of a quorum before the cluster has formed is not an outage.
         let is_formed = node.view(|view| view.cluster().is_some());
@@ -88,6 +91,12 @@ pub(super) async fn record(node: &LocalNode, mut observations: mpsc::Receiver<Ob
             continue;
         }
         let mut periods = Vec::from_iter(recorder.ended_outage.clone());
+        let restart = node.core().ok().and_then(|core| core.outage());
+        if restart != recorded_restart
+            && let Some(outage) = &restart
+        {
+            periods.push(restart_period(outage, node.cluster.clock_offset()));
+        }
         if observation.is_leader
             && let Ok(open) = node.read_with(Consistency::Stale, open_periods).await
         {
@@ -97,9 +106,28 @@ pub(super) async fn record(node: &LocalNode, mut observations: mpsc::Receiver<Ob
             continue;
         }
         match node.propose(vec![Command::RecordAlarms { periods }]).await {
-            Ok(_) => recorder.ended_outage = None,
+            Ok(_) => {
+                recorder.ended_outage = None;
+                recorded_restart = restart;
+            }
             Err(error) => tracing::debug!(%error, "cannot record alarms; will retry"),
         }
+    }
+}
+
+/// The period has no length: an idle cluster may have run for days after its last entry.
+fn restart_period(outage: &Range<Timestamp>, offset: ClockOffset) -> AlarmPeriod {
+    let last_entry = offset.format(outage.start);
+    AlarmPeriod {
+        id: AlarmId {
+            name: NO_QUORUM.to_owned(),
+            is_critical: true,
+            node: None,
+            subject: None,
+        },
+        summary: format!("The cores restarted after an outage, which began after {last_entry}"),
+        raised: outage.end,
+        cleared: Some(outage.end),
     }
 }
 
