@@ -32,8 +32,8 @@ impl Tenancy {
         requires_tenant: bool,
     ) -> Result<(), Refusal> {
         let Some(owner) = self.tenants.find_by_path(authorities) else {
-            let is_orphaned = |hash| self.tenants.is_orphaned(hash);
-            if authorities.iter().any(is_orphaned) {
+            let is_former = |hash| self.tenants.is_former_authority(hash);
+            if authorities.iter().any(is_former) {
                 return Err(Refusal::UnknownTenant);
             }
             if requires_tenant {

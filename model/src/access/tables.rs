@@ -149,7 +149,7 @@ impl Policy {
             }
             PolicyChange::AuthoritiesReleased(authorities) => {
                 for authority in &authorities {
-                    self.tenants.orphaned_authorities.remove(authority);
+                    self.tenants.former_authorities.remove(authority);
                 }
             }
         }

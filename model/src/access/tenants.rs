@@ -177,7 +177,7 @@ pub struct Tenants {
     /// IDs are never reused, so nothing that a deleted tenant has left can reach another.
     pub(crate) last_id: TenantId,
     /// The CAs that tenants have lost, also by being deleted. A listener may still trust them.
-    pub(crate) orphaned_authorities: Table<OrphanedAuthorities>,
+    pub(crate) former_authorities: Table<FormerAuthorities>,
     by_name: OrdMap<TenantName, TenantId>,
     by_authority: OrdMap<[u8; 32], TenantId>,
     deleting: OrdSet<TenantId>,
@@ -233,8 +233,8 @@ impl Tenants {
     }
 
     /// Whether a tenant has lost the CA, which has been neither released nor given to another since.
-    pub fn is_orphaned(&self, key_hash: &[u8; 32]) -> bool {
-        self.orphaned_authorities.contains(key_hash)
+    pub fn is_former_authority(&self, key_hash: &[u8; 32]) -> bool {
+        self.former_authorities.contains(key_hash)
     }
 
     /// Iterates in name order, from the text `from` on.
@@ -323,7 +323,7 @@ impl Tenants {
         self.by_name.insert(tenant.name.clone(), id);
         for authority in &tenant.settings.authorities {
             self.by_authority.insert(*authority, id);
-            self.orphaned_authorities.remove(authority);
+            self.former_authorities.remove(authority);
         }
         if tenant.state == TenantState::Deleting {
             self.deleting.insert(id);
@@ -339,7 +339,7 @@ impl Tenants {
         self.deleting.remove(&id);
         for authority in &tenant.settings.authorities {
             self.by_authority.remove(authority);
-            self.orphaned_authorities.insert(*authority, ());
+            self.former_authorities.insert(*authority, ());
         }
     }
 
@@ -350,13 +350,13 @@ impl Tenants {
         }
         let mut hasher = RowHasher::new(LAST_ID_TAG);
         hasher.write_u64(self.last_id.get().into());
-        let tables = self.rows.digest().with(self.orphaned_authorities.digest());
+        let tables = self.rows.digest().with(self.former_authorities.digest());
         tables.with(hasher.finish())
     }
 
     pub(super) fn validate(&self) {
         self.rows.validate();
-        self.orphaned_authorities.validate();
+        self.former_authorities.validate();
         let mut rebuilt = Self::default();
         self.iter().for_each(|row| rebuilt.insert(row.clone()));
         assert!(rebuilt.last_id <= self.last_id);
@@ -367,9 +367,9 @@ impl Tenants {
 }
 
 pub(crate) struct TenantRows;
-pub(crate) struct OrphanedAuthorities;
+pub(crate) struct FormerAuthorities;
 
-impl Schema for OrphanedAuthorities {
+impl Schema for FormerAuthorities {
     const TAG: u8 = 132;
     type Key = [u8; 32];
     type Value = ();

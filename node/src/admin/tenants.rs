@@ -213,7 +213,8 @@ async fn release_cas(
     let authorities = parse_authorities(&request.ca)?;
     let policy = current_policy(&node).await?;
     let tenants = policy.tenants();
-    let is_known = |hash| tenants.is_orphaned(hash) || tenants.find_by_authority(hash).is_some();
+    let is_known =
+        |hash| tenants.is_former_authority(hash) || tenants.find_by_authority(hash).is_some();
     if !authorities.iter().any(is_known) {
         return Err(Problem::new(Code::NotFound, "no tenant has lost that CA"));
     }

@@ -141,7 +141,7 @@ pub(in crate::state) enum Chunk {
         is_draft: bool,
         rows: Vec<Tenant>,
     },
-    OrphanedAuthorities {
+    FormerAuthorities {
         is_draft: bool,
         rows: Vec<([u8; 32], ())>,
     },

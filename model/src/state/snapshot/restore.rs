@@ -193,9 +193,9 @@ impl Restorer {
                 let policy = self.view.access.policy_mut(is_draft);
                 rows.into_iter().for_each(|row| policy.tenants.insert(row));
             }
-            Chunk::OrphanedAuthorities { is_draft, rows } => {
+            Chunk::FormerAuthorities { is_draft, rows } => {
                 let policy = self.view.access.policy_mut(is_draft);
-                policy.tenants.orphaned_authorities.extend(rows);
+                policy.tenants.former_authorities.extend(rows);
             }
             Chunk::LastTenantId { is_draft, id } => {
                 self.view.access.policy_mut(is_draft).tenants.last_id = id;

@@ -222,10 +222,10 @@ fn tenant_chunks(tenants: &Tenants, is_draft: bool) -> impl Iterator<Item = Chun
         let rows = rows.collect();
         Chunk::Tenants { is_draft, rows }
     });
-    let orphaned = row_batches(&tenants.orphaned_authorities)
-        .map(move |rows| Chunk::OrphanedAuthorities { is_draft, rows });
+    let former = row_batches(&tenants.former_authorities)
+        .map(move |rows| Chunk::FormerAuthorities { is_draft, rows });
     let id = tenants.last_id;
-    rows.chain(orphaned)
+    rows.chain(former)
         .chain((tenants.are_in_use()).then_some(Chunk::LastTenantId { is_draft, id }))
 }
 

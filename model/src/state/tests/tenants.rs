@@ -271,16 +271,21 @@ fn ca_of_a_deleted_tenant_is_remembered_until_another_gets_it() {
             ..TenantSettings::default()
         },
     })));
-    let is_orphaned =
-        |state: &ClusterState| state.view().policy().tenants().is_orphaned(&authority);
+    let is_former = |state: &ClusterState| {
+        state
+            .view()
+            .policy()
+            .tenants()
+            .is_former_authority(&authority)
+    };
     let mut cluster = cluster_at(4);
     cluster.accepts(create_with_ca.clone());
     let id = TenantId::new(1);
     cluster.accepts(set_state(id, TenantState::Deleting));
     cluster.accepts(Command::PurgeTenant { id });
-    assert!(is_orphaned(&cluster.snapshot_round_trip()));
+    assert!(is_former(&cluster.snapshot_round_trip()));
     cluster.accepts(create_with_ca);
-    assert!(!is_orphaned(&cluster.state));
+    assert!(!is_former(&cluster.state));
 }
 
 #[test]
@@ -293,8 +298,14 @@ fn ca_that_is_taken_from_a_tenant_is_remembered_until_it_is_released() {
     };
     let command = |change| edit(Edit::Tenant(Box::new(change)));
     let release = |authority| command(TenantEdit::ReleaseAuthorities(vec![authority]));
-    let orphans = |state: &ClusterState| {
-        [former, kept].map(|authority| state.view().policy().tenants().is_orphaned(&authority))
+    let are_former = |state: &ClusterState| {
+        [former, kept].map(|authority| {
+            state
+                .view()
+                .policy()
+                .tenants()
+                .is_former_authority(&authority)
+        })
     };
     let name = TenantName::new("acme").unwrap();
     let mut cluster = cluster_at(4);
@@ -307,9 +318,9 @@ fn ca_that_is_taken_from_a_tenant_is_remembered_until_it_is_released() {
         expected: with_cas(&[former, kept]),
         settings: with_cas(&[kept]),
     }));
-    assert_eq!(orphans(&cluster.snapshot_round_trip()), [true, false]);
+    assert_eq!(are_former(&cluster.snapshot_round_trip()), [true, false]);
     let in_use = AccessRejection::Tenant(TenantRejection::AuthorityInUse(name));
     cluster.rejects(release(kept), &Rejection::Access(in_use));
     cluster.accepts(release(former));
-    assert_eq!(orphans(&cluster.state), [false, false]);
+    assert_eq!(are_former(&cluster.state), [false, false]);
 }
