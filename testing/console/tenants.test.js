@@ -106,6 +106,19 @@ test('a CA is released once no tenant has it, also from inside a tenant', async 
   await tab.sees('CA released', tab.page);
 });
 
+test('a former CA is listed, and released without its certificate', async (tab) => {
+  const created = await cluster.post('tenants', { name: 'hooli', ca: rootCertificates[1] });
+  const [fingerprint] = created.ca_fingerprints;
+  await tab.logIn();
+  await tab.visit('Tenants');
+  await tab.button('Edit', tab.rows('Tenants', 'hooli')).click();
+  await tab.dialog.getByText('Client certificates', { exact: true }).click();
+  await tab.submit(tab.dialog, { 'Remove the current CAs': true }, 'Save');
+  await tab.dialog.waitFor({ state: 'detached' });
+  await tab.complete(tab.button('Release', tab.rows('Former CAs', fingerprint)), 'Release');
+  await tab.seesNoRow('Former CAs', fingerprint);
+});
+
 test("the cluster's operator works inside a tenant, also after a reload", async (tab) => {
   forbidRefusals(tab);
   await tab.logIn();

@@ -586,6 +586,7 @@ def test_ca_of_a_certificate_selects_the_tenant(binary, cleanup, pki, tmp_path, 
     assert client_ids(operator, "acme") == ["device-of-acme"]
     copy = {"name": "copy", "ca": authorities["acme"].ca.read_text()}
     assert operator.send("POST", f"{API}/tenants", body=copy).status in (400, 409)
+    [fingerprint] = operator.get("/tenants/acme")["ca_fingerprints"]
     operator.node.cli("tenant", "delete", "acme", "--yes")
     assert is_refused(lambda: connect("acme"))
     assert client_ids(operator, DEFAULT) == []
@@ -596,6 +597,14 @@ def test_ca_of_a_certificate_selects_the_tenant(binary, cleanup, pki, tmp_path, 
     else:
         connect("globex")
         assert client_ids(operator, DEFAULT) == ["device-of-globex"]
+
+    assert operator.node.query("tenant", "former-cas")["fingerprints"] == [fingerprint]
+    for mistyped, status in [("0" * 64, 404), (fingerprint[1:], 400)]:
+        body = {"fingerprints": [fingerprint, mistyped]}
+        assert operator.send("POST", f"{API}/former-cas/release", body=body).status == status
+    operator.node.cli("tenant", "release-ca", "--fingerprint", fingerprint)
+    assert operator.get("/former-cas")["total"] == 0
+    assert is_refused(lambda: connect("acme")) == requires_tenant
 
 
 # Administration.
