@@ -5,6 +5,7 @@
 //! with that prefix. If it is gone, the page starts at the prefix: it may repeat rows, but skips
 //! none.
 
+use data_encoding::HEXLOWER;
 use quorate_admin::PageRequest;
 use quorate_admin::api::Problem;
 use ring::digest::{SHA256, digest};
@@ -74,9 +75,8 @@ fn to_cursor(key: &str) -> String {
     let end = (0..=MAX_KEY_BYTES).rfind(|end| key.is_char_boundary(*end));
     let prefix = &key[..end.unwrap_or_default()];
     let hash = digest(&SHA256, key.as_bytes());
-    let bytes = hash.as_ref().iter().take(HASH_BYTES);
-    let digits: Vec<String> = bytes.map(|byte| format!("{byte:02x}")).collect();
-    format!("{prefix}{HASH_SEPARATOR}{}", digits.concat())
+    let digits = HEXLOWER.encode(&hash.as_ref()[..HASH_BYTES]);
+    format!("{prefix}{HASH_SEPARATOR}{digits}")
 }
 
 /// `None` if the cursor is a whole key. An abbreviated one is longer than any of those.
