@@ -237,6 +237,13 @@ impl Tenants {
         self.former_authorities.contains(key_hash)
     }
 
+    /// The key hashes of all such CAs, in order.
+    pub fn former_authorities(&self) -> impl Iterator<Item = &[u8; 32]> {
+        self.former_authorities
+            .iter()
+            .map(|(key_hash, ())| key_hash)
+    }
+
     /// Iterates in name order, from the text `from` on.
     pub fn starting_at(&self, from: &str) -> impl Iterator<Item = &Tenant> {
         let bounds = (std::ops::Bound::Included(from), std::ops::Bound::Unbounded);

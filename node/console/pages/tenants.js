@@ -1,16 +1,17 @@
-import { inline, mono, muted, prose, untrusted, usageBar } from '../lib/components.js';
+import { card, inline, mono, muted, prose, untrusted, usageBar } from '../lib/components.js';
 import { confirmDialog, formDialog } from '../lib/dialog.js';
 import { h } from '../lib/dom.js';
 import { addButton, button, field, fieldRow, foldedFields, removeButton } from '../lib/form.js';
 import { isNumber } from '../lib/format.js';
 import { segment } from '../lib/http.js';
 import { changedValues, exactSize } from '../lib/object-dialogs.js';
+import { Resource, live } from '../lib/resource.js';
 import { tenantHref } from '../lib/router.js';
 import { api } from '../lib/session.js';
-import { actionsColumn, column, endpoint, list, paged, searchField } from '../lib/table.js';
+import { actionsColumn, column, endpoint, list, paged, searchField, table } from '../lib/table.js';
 import { QUOTAS, tenantState } from '../lib/tenants.js';
 
-/** @import { Column } from '../lib/table.js' */
+/** @import { Column, TableSpec } from '../lib/table.js' */
 /** @import { Quota } from '../lib/tenants.js' */
 
 /**
@@ -20,25 +21,62 @@ import { QUOTAS, tenantState } from '../lib/tenants.js';
 
 /** @param {AbortSignal} signal */
 export function tenantsPage(signal) {
+  const formerCas = new Resource(signal, (request) => api.get('former-cas', {}, request));
   return {
     description: 'Each tenant is a broker of its own, with its own topics, clients and users.',
     actions: [
       button('Release CA', releaseCa, { admin: true }),
       addButton('Create tenant', createTenant),
     ],
-    content: list(signal, paged(endpoint('tenants'), 'tenants'), {
-      label: 'Tenants',
-      key: (tenant) => tenant.id,
-      filters: [searchField('Part of a name')],
-      empty: ['No tenants', 'All clients and data belong to the default tenant.', 'building'],
-      columns: [
-        column('Name', (tenant) => h('strong', untrusted(tenant.name))),
-        column('State', (tenant) => tenantState(tenant.state)),
-        ...QUOTAS.map(quotaColumn),
-        actionsColumn(tenantActions),
-      ],
-    }),
+    content: [
+      list(signal, paged(endpoint('tenants'), 'tenants'), {
+        label: 'Tenants',
+        key: (tenant) => tenant.id,
+        filters: [searchField('Part of a name')],
+        empty: ['No tenants', 'All clients and data belong to the default tenant.', 'building'],
+        columns: [
+          column('Name', (tenant) => h('strong', untrusted(tenant.name))),
+          column('State', (tenant) => tenantState(tenant.state)),
+          ...QUOTAS.map(quotaColumn),
+          actionsColumn(tenantActions),
+        ],
+      }),
+      live(formerCas, signal, formerCasCard),
+    ],
   };
+}
+
+/** @param {Api.FormerCaPage} page */
+function formerCasCard({ fingerprints, total }) {
+  if (total === 0) return null;
+  const extent = total > fingerprints.length ? ` The first ${fingerprints.length} are shown.` : '';
+  /** @type {TableSpec<string>} */
+  const spec = {
+    label: 'Former CAs',
+    key: (fingerprint) => fingerprint,
+    empty: ['No former CAs', 'No tenant has lost a CA.', 'building'],
+    columns: [
+      column('Fingerprint', (fingerprint) => mono(fingerprint), 'wrap'),
+      actionsColumn((fingerprint) =>
+        button('Release', () => releaseFingerprint(fingerprint), { kind: 'quiet', admin: true }),
+      ),
+    ],
+  };
+  return card(
+    { title: 'Former CAs', note: `Their certificates are refused.${extent}` },
+    table(spec, fingerprints),
+  );
+}
+
+/** @param {string} fingerprint */
+function releaseFingerprint(fingerprint) {
+  confirmDialog({
+    title: 'Release this CA',
+    text: ['Let the certificates of ', mono(fingerprint), ' enter the default tenant?'],
+    action: 'Release',
+    submit: () => api.post('former-cas/release', { fingerprints: [fingerprint] }),
+    done: 'CA released',
+  });
 }
 
 /**

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use data_encoding::HEXLOWER_PERMISSIVE;
 use quorate_admin::api::{
-    Applied, Code, DiscardOptions, Problem, QuotaSetting, ReleaseCasRequest, TenantInfo,
-    TenantLimits, TenantPage, TenantParam, TenantRequest, TenantStatus,
+    Applied, Code, DiscardOptions, FormerCaPage, Problem, QuotaSetting, ReleaseCasRequest,
+    TenantInfo, TenantLimits, TenantPage, TenantParam, TenantRequest, TenantStatus,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam};
 use quorate_conf::ByteSize;
@@ -31,6 +32,7 @@ pub(super) fn router() -> Router {
     Router::new()
         .routes(routes!(create_tenant, list_tenants))
         .routes(routes!(get_tenant, update_tenant, delete_tenant))
+        .routes(routes!(list_former_cas))
         .routes(routes!(release_cas))
 }
 
@@ -195,6 +197,32 @@ async fn delete_tenant(
     Ok((StatusCode::ACCEPTED, Json(found)))
 }
 
+/// List the CAs that tenants have lost, and that have not been released.
+#[utoipa::path(
+    get,
+    path = "/api/v1/former-cas",
+    tag = "tenants",
+    params(PageRequest),
+    responses((status = OK, body = FormerCaPage), Problem)
+)]
+async fn list_former_cas(
+    State(node): HandlerState,
+    page: PageRequest,
+) -> Result<Json<FormerCaPage>, Problem> {
+    let tenants = node.view(|view| view.policy().tenants().clone())?;
+    let from = page.from.as_deref().unwrap_or_default();
+    let all = tenants.former_authorities().map(fingerprint);
+    let rest = all.skip_while(|text| text.as_str() < from);
+    let mut fingerprints = Vec::from_iter(rest.take(page.limit as usize + 1));
+    let next = page.truncate(&mut fingerprints, String::clone);
+    let total = tenants.former_authorities().count() as u64;
+    Ok(Json(FormerCaPage {
+        fingerprints,
+        total,
+        next,
+    }))
+}
+
 /// Accept the certificates of CAs that a tenant has lost, in the default tenant.
 ///
 /// They are refused once their CA has been taken from its tenant, or that tenant has been deleted.
@@ -210,13 +238,25 @@ async fn release_cas(
     caller: Caller,
     JsonBody(request): JsonBody<ReleaseCasRequest>,
 ) -> Result<Json<Applied>, Problem> {
-    let authorities = parse_authorities(&request.ca)?;
+    let mut authorities = parse_authorities(request.ca.as_deref().unwrap_or_default())?;
+    let named = request
+        .fingerprints
+        .iter()
+        .map(|text| parse_fingerprint(text));
+    let named: Vec<[u8; 32]> = named.collect::<Result<_, _>>()?;
+    authorities.extend(&named);
+    if authorities.is_empty() {
+        return Err(Problem::usage("give `ca` or `fingerprints`"));
+    }
     let policy = current_policy(&node).await?;
     let tenants = policy.tenants();
-    let is_known =
-        |hash| tenants.is_former_authority(hash) || tenants.find_by_authority(hash).is_some();
-    if !authorities.iter().any(is_known) {
-        return Err(Problem::new(Code::NotFound, "no tenant has lost that CA"));
+    let is_known = |hash: &[u8; 32]| {
+        tenants.is_former_authority(hash) || tenants.find_by_authority(hash).is_some()
+    };
+    // A file may also have CAs that no tenant ever had, but such a fingerprint is a mistake.
+    if !authorities.iter().any(is_known) || !named.iter().all(is_known) {
+        let problem = Problem::new(Code::NotFound, "no tenant has lost that CA");
+        return Err(problem.with_hint("run `quorate tenant former-cas` to list them"));
     }
     let target = format!("ca={}", fingerprints(&authorities).join(","));
     let edit = Edit::Tenant(Box::new(TenantEdit::ReleaseAuthorities(authorities)));
@@ -319,8 +359,17 @@ fn allowed_targets(settings: &TenantSettings) -> Vec<String> {
 }
 
 fn fingerprints(authorities: &[[u8; 32]]) -> Vec<String> {
-    let hex = |hash: &[u8; 32]| hash.map(|byte| format!("{byte:02x}")).concat();
-    authorities.iter().map(hex).collect()
+    authorities.iter().map(fingerprint).collect()
+}
+
+fn fingerprint(key_hash: &[u8; 32]) -> String {
+    HEXLOWER_PERMISSIVE.encode(key_hash)
+}
+
+fn parse_fingerprint(text: &str) -> Result<[u8; 32], Problem> {
+    let bytes = HEXLOWER_PERMISSIVE.decode(text.as_bytes());
+    <[u8; 32]>::try_from(bytes.unwrap_or_default())
+        .map_err(|_| Problem::usage("a fingerprint has 64 hexadecimal digits"))
 }
 
 /// The tenant's name, and the new value of each setting that differs.

@@ -59,10 +59,16 @@ pub(super) enum TenantCommand {
         #[command(flatten)]
         consent: Consent,
     },
+    /// List the CAs that tenants have lost, whose certificates are refused
+    FormerCas(PageArgs),
     /// Accept the certificates of a tenant's former CA again, in the default tenant
     ReleaseCa {
         /// PEM file with the CAs
-        file: PathBuf,
+        #[arg(required_unless_present = "fingerprint")]
+        file: Option<PathBuf>,
+        /// Fingerprint from `quorate tenant former-cas`, instead of a file; can be repeated
+        #[arg(long, value_name = "HEX", conflicts_with = "file")]
+        fingerprint: Vec<String>,
     },
 }
 
@@ -184,7 +190,7 @@ pub(super) async fn run(
             if request.ca.is_some() {
                 output.hint(
                     "the certificates of a former CA are refused; to let them enter the default \
-                     tenant, run `quorate tenant release-ca FILE`",
+                     tenant, run `quorate tenant former-cas` and `quorate tenant release-ca`",
                 );
             }
             Ok(())
@@ -196,12 +202,24 @@ pub(super) async fn run(
             update(&client, &target, &suspension(false), "resumed", output).await
         }
         TenantCommand::Delete { name, consent } => delete(&client, &name, consent, output).await,
-        TenantCommand::ReleaseCa { file } => {
-            let ca = read_pem(&file)?;
-            let request = ReleaseCasRequest { ca };
+        TenantCommand::FormerCas(page) => {
+            let found = client.list_former_cas(&page.request()).await?;
+            let table = Table::new(found.fingerprints.as_slice()).left("FINGERPRINT", |text| text);
+            output.list(page.json, &found, &table, "no former CAs")?;
+            page.hint_next(found.total, found.next.as_deref(), output);
+            Ok(())
+        }
+        TenantCommand::ReleaseCa { file, fingerprint } => {
+            let request = ReleaseCasRequest {
+                ca: file.as_deref().map(read_pem).transpose()?,
+                fingerprints: fingerprint,
+            };
             let applied = with_spinner(APPLYING, client.release_cas(&request), output).await?;
             note_unconfirmed(&applied.unconfirmed, output);
-            output.line(&format!("released the CAs in {}", file.display()))
+            match file {
+                Some(file) => output.line(&format!("released the CAs in {}", file.display())),
+                None => output.line(&format!("released {}", request.fingerprints.join(", "))),
+            }
         }
     }
 }

@@ -99,12 +99,26 @@ pub enum QuotaSetting {
     Text(String),
 }
 
+/// One page of the CAs that tenants have lost, and whose certificates are refused.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct FormerCaPage {
+    /// Their fingerprints, as in a tenant's `ca_fingerprints`, in order.
+    pub fingerprints: Vec<String>,
+    /// Total number of former CAs across all pages.
+    pub total: u64,
+    /// Value of `from` for the next page; null on the last page.
+    pub next: Option<String>,
+}
+
 /// Request to release CAs that tenants have lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReleaseCasRequest {
-    /// Their certificates, in PEM.
-    pub ca: String,
+    /// The CAs' certificates, in PEM.
+    pub ca: Option<String>,
+    /// The CAs' fingerprints, instead of their certificates or besides them.
+    #[serde(default)]
+    pub fingerprints: Vec<String>,
 }
 
 /// Request to create or update a tenant. An omitted setting stays as it is.

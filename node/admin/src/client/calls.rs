@@ -392,6 +392,10 @@ impl AdminClient {
         self.get(&tenant_path(name)).await
     }
 
+    pub async fn list_former_cas(&self, page: &PageRequest) -> Result<FormerCaPage, ClientError> {
+        self.get(&paged("/api/v1/former-cas", page)).await
+    }
+
     pub async fn release_cas(&self, request: &ReleaseCasRequest) -> Result<Applied, ClientError> {
         self.post("/api/v1/former-cas/release", request).await
     }
