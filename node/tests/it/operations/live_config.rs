@@ -16,7 +16,7 @@ use crate::support::client::{Client, connect_v5, tcp_connect};
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
 use crate::support::ports::free_port;
-use crate::support::wait::{wait_for_text, wait_for_value};
+use crate::support::wait::{wait_for_listener, wait_for_text, wait_for_value};
 
 /// Signed with the secret `hunter2`.
 const TOKEN: &str = "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJjYXJvbCIsImV4cCI6NDAwMDAwMDAwMH0.\
@@ -230,6 +230,7 @@ fn change_that_takes_a_ca_from_a_listener_needs_confirmation() {
     settings.push(format!("listeners.tls.default.bind={address}"));
     settings.push(format!("{key}={}", own.display()));
     let node = Node::start_serving(directory.path(), "single", settings);
+    wait_for_listener(address);
     let identity = ca.issue_client_identity("device");
     let config = ca.client_config_with(rustls::DEFAULT_VERSIONS, Some(identity), &[]);
     let session = ClientConnection::new(config, "127.0.0.1".try_into().unwrap()).unwrap();
