@@ -5,7 +5,8 @@ import json
 import pytest
 
 from quorate_e2e import mqtt
-from quorate_e2e.connectors import Connector
+from quorate_e2e.cluster import local_cluster
+from quorate_e2e.connectors import Connector, execute
 from quorate_e2e.servers import Postgres
 
 EVENTS = "$events/client/+"
@@ -108,3 +109,20 @@ def test_table_converges_after_a_restore(rig, postgres):
     wait_online(rig, postgres, Connector(node, "sink", sink.name), ["returns"])
     reasons = postgres.query(f"SELECT reason FROM {rig.name} WHERE clientid = 'vanishes'")
     assert reasons == [["unknown"]]
+
+
+def test_trial_restore_leaves_the_table_of_the_original_alone(rig, postgres, tmp_path):
+    sink = rig.sink(postgres.url, topic=EVENTS, table=rig.name)
+    backup = tmp_path / "trial.qbak"
+    rig.node.cli("backup", "create", backup)
+    with local_cluster(rig.node.binary, 1, 0, rig.node.cluster.overrides) as trial:
+        [node] = trial.nodes
+        refused = execute(node, "backup", "restore", backup)
+        assert refused.returncode == 64 and "--connectors" in refused.stderr
+        assert not node.directory.exists()
+        node.cli("backup", "restore", backup, "--connectors=pause")
+        trial.start()
+        connect(rig, "tester", node)
+        Connector(node, "sink", sink.name).wait_for_worker(state="paused", delivered=0)
+        connect(rig, "device")
+        wait_online(rig, postgres, sink, [rig.name, "device"])
