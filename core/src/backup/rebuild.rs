@@ -27,6 +27,8 @@ pub struct Contents {
     pub retained: u64,
     pub sessions: u64,
     pub objects: u64,
+    /// The sinks and sources among `objects` that are not paused.
+    pub running_connectors: u64,
     pub messages: u64,
 }
 
@@ -63,6 +65,7 @@ impl<'a> Reader<'a> {
             retained: view.retained_count() as u64,
             sessions: state.session_count() as u64,
             objects: view.catalog().len() as u64,
+            running_connectors: view.catalog().running_connectors().count() as u64,
             messages: 0,
         };
         Ok((

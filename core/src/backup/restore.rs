@@ -8,7 +8,7 @@ use std::io::Read;
 use quorate_model::admin::{AuditRecord, SOCKET_ACTOR};
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{Incarnation, NodeId, Timestamp};
-use quorate_model::state::{Rebuild, RebuildKind};
+use quorate_model::state::{Rebuild, RebuildKind, RestoredConnectors};
 
 use crate::backup::file::{BackupError, BackupHeader, Decoder};
 use crate::backup::omission::Omission;
@@ -49,6 +49,7 @@ pub fn restore_backup(
     file: &mut dyn Read,
     placeholder: &NodeName,
     now: Timestamp,
+    connectors: RestoredConnectors,
 ) -> Result<(), BackupError> {
     let is_empty = match platform.load_identity()?.map(|identity| identity.state) {
         None => !platform.has_earlier_data(),
@@ -73,7 +74,7 @@ pub fn restore_backup(
     let node = NodeId::from_random(platform.random() as u64);
     let plan = Rebuild {
         node,
-        kind: RebuildKind::Restore,
+        kind: RebuildKind::Restore { connectors },
         time: now,
         skew_ms: 0,
         cluster_time: None,

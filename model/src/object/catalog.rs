@@ -405,6 +405,12 @@ impl Catalog {
         self.connectors.iter().filter_map(|id| self.get(*id))
     }
 
+    /// The sinks and sources that are not paused.
+    pub fn running_connectors(&self) -> impl Iterator<Item = &Object> {
+        self.connectors()
+            .filter(|object| object.spec.connector().is_some_and(|spec| !spec.is_paused))
+    }
+
     pub fn usage_of(&self, tenant: TenantId) -> TenantObjects {
         self.by_tenant.get(&tenant).copied().unwrap_or_default()
     }

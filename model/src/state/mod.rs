@@ -82,7 +82,7 @@ use crate::workers::{Inline, Pipeline, Workers};
 pub use client_scan::OwnersSnapshot;
 pub use core_tables::GroupCursor;
 pub use ended_readers::EndedReader;
-pub use rebuild::{Rebuild, RebuildKind, SourcePositions};
+pub use rebuild::{Rebuild, RebuildKind, RestoredConnectors, SourcePositions};
 pub use session_scan::{ReadPosition, SessionsSnapshot};
 pub use snapshot::chunk::ChunkValidator;
 pub(crate) use snapshot::chunk::{ChunkKind, ChunkOrder};

@@ -12,6 +12,7 @@ use crate::cluster::alarm::LogAlarm;
 use crate::cluster::member::Member;
 use crate::ids::{Epoch, Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Timestamp};
 use crate::object::connector::ConnectorStates;
+use crate::object::{CatalogChange, Object};
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{admin, membership};
 use crate::state::change::Change;
@@ -79,9 +80,17 @@ impl Rebuild {
 #[derive(Clone, Debug)]
 pub enum RebuildKind {
     /// Keeps only the data. The node then forms a new cluster, with a new ID and CA.
-    Restore,
+    Restore { connectors: RestoredConnectors },
     /// Keeps the cluster's identity and its replicants, and removes all cores but `survivors`.
     Recover { survivors: BTreeSet<NodeId> },
+}
+
+/// What becomes of the sinks and sources, which have the servers and secrets of the original.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestoredConnectors {
+    Unchanged,
+    /// For a cluster that runs beside the original.
+    Paused,
 }
 
 /// How far each source had read at one revision.
@@ -182,12 +191,17 @@ impl ClusterState {
         for change in tx.view.catalog().close_again() {
             tx.emit(Change::Catalog(Box::new(change)));
         }
+        if let RebuildKind::Restore { connectors } = plan.kind
+            && connectors == RestoredConnectors::Paused
+        {
+            pause_connectors(&mut tx);
+        }
         admin::audit(&mut tx, &plan.audit);
 
         let view = &mut self.view.tables;
         let core = &mut self.core.rows;
         match plan.kind {
-            RebuildKind::Restore => {
+            RebuildKind::Restore { .. } => {
                 view.cluster = None;
                 (core.authorities, core.tokens, core.events) = Default::default();
                 core.last_backup = Table::default();
@@ -229,7 +243,9 @@ fn end_members(tx: &mut Transaction<'_>, plan: &Rebuild) {
                 }
                 tx.emit(Change::MemberSet(member));
             }
-            RebuildKind::Recover { .. } | RebuildKind::Restore => membership::forget(tx, &member),
+            RebuildKind::Recover { .. } | RebuildKind::Restore { .. } => {
+                membership::forget(tx, &member)
+            }
         }
     }
 }
@@ -261,6 +277,16 @@ fn reset_sessions(tx: &mut Transaction<'_>) {
             }
             tx.core.clients.store(&stored, &client);
         }
+    }
+}
+
+fn pause_connectors(tx: &mut Transaction<'_>) {
+    let running: Vec<Object> = tx.view.catalog().running_connectors().cloned().collect();
+    for mut object in running {
+        if let Some(connector) = object.spec.connector_mut() {
+            connector.is_paused = true;
+        }
+        tx.emit(Change::Catalog(Box::new(CatalogChange::ObjectSet(object))));
     }
 }
 

@@ -8,7 +8,11 @@ use crate::cluster::alarm::LogAlarm;
 use crate::ids::ObjectId;
 use crate::object::{CatalogCommand, ConnectorState, ObjectKind, ObjectName, ObjectSpec, Options};
 use crate::quota::Quotas;
-use crate::state::rebuild::{Rebuild, RebuildKind};
+use crate::state::rebuild::{Rebuild, RebuildKind, RestoredConnectors};
+
+const RESTORE: RebuildKind = RebuildKind::Restore {
+    connectors: RestoredConnectors::Unchanged,
+};
 
 const QUOTAS: Quotas = Quotas {
     complex_shapes: 7,
@@ -64,7 +68,7 @@ fn recover(time: u64) -> ClusterState {
 
 #[test]
 fn restore_keeps_the_data_but_no_member() {
-    let state = rebuild(RebuildKind::Restore, 2_000);
+    let state = rebuild(RESTORE, 2_000);
     assert!(state.view().cluster().is_none());
     assert_eq!(state.view().members().count(), 0);
     assert_eq!(state.view.tables.retained.len(), 1);
@@ -107,7 +111,7 @@ fn restore_skips_only_the_revisions_that_there_was_time_for() {
         let mut source = failed_cluster().state;
         source.progress.time = Timestamp::new(NOW_MS);
         let last_known = source.revision().get();
-        let restored = rebuild_from(source, RebuildKind::Restore, NOW_MS + age_ms);
+        let restored = rebuild_from(source, RESTORE, NOW_MS + age_ms);
         restored.revision().get() - last_known
     };
     assert_eq!(restore_after(1_000), 60_000);
@@ -128,7 +132,7 @@ fn restore_that_tracks_presence_passes_the_epochs_of_an_earlier_recovery() {
         secrets: Options::default(),
     })));
     source.state.progress.time = Timestamp::new(NOW_MS);
-    let restored = rebuild_from(source.state, RebuildKind::Restore, NOW_MS + 2_000);
+    let restored = rebuild_from(source.state, RESTORE, NOW_MS + 2_000);
     assert!(restored.revision() > recover(NOW_MS + 1_000).revision());
 }
 

@@ -21,6 +21,9 @@ pub(super) struct BackupInfo {
     /// Whether data is known to be missing.
     pub(super) is_partial: bool,
     omissions: Vec<String>,
+    /// False unless the backup has been verified.
+    #[serde(skip)]
+    pub(super) has_running_connectors: bool,
     #[serde(flatten)]
     pub(super) data: Option<DataSummary>,
 }
@@ -41,6 +44,7 @@ impl BackupInfo {
             started: header.started.rfc3339(),
             is_partial: omissions.iter().any(Omission::is_certain),
             omissions: omissions.iter().map(Omission::to_string).collect(),
+            has_running_connectors: false,
             data: None,
         }
     }

@@ -14,6 +14,7 @@ use quorate_admin::api::BackupStatus;
 use self::create::CreateArgs;
 use self::encryption::Identities;
 pub(super) use self::info::describe_data;
+use self::restore::Connectors;
 use super::global::GlobalArgs;
 use crate::process::block_on;
 use crate::terminal::{Failure, Output, one_line};
@@ -40,6 +41,9 @@ pub(super) enum BackupCommand {
         /// File with the age private key of an encrypted backup
         #[arg(long, short, value_name = "FILE")]
         identity: Option<PathBuf>,
+        /// Whether the sinks and sources run; required if the backup has any that are not paused
+        #[arg(long, value_name = "MODE")]
+        connectors: Option<Connectors>,
         /// Do not ask for confirmation if the backup is partial
         #[arg(long, short)]
         yes: bool,
@@ -80,12 +84,13 @@ pub(super) fn run(
         BackupCommand::Restore {
             file,
             identity,
+            connectors,
             yes,
             json,
         } => {
             let keys = Identities::load(identity.as_deref())?;
             let dir = global.data_dir();
-            let info = restore::restore(&file, &keys, &dir, yes, output)?;
+            let info = restore::restore(&file, &keys, &dir, yes, connectors, output)?;
             info.print(&format!("restored to {}", dir.display()), json, output)?;
             output.hint(
                 "start one core on this directory, then join the other nodes with empty ones",

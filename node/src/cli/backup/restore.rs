@@ -6,9 +6,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd;
 use std::path::Path;
 
+use clap::ValueEnum;
 use quorate_admin::api::{Code, Problem};
 use quorate_conf::NodeConfig;
 use quorate_core::{BackupError, SystemClock, TimeSource};
+use quorate_model::state::RestoredConnectors;
 
 use super::encryption::{Identities, NOT_AUTHENTIC};
 use super::info::{BackupInfo, warn_of};
@@ -20,6 +22,14 @@ use crate::platform::OsPlatform;
 use crate::terminal::{Failure, Output};
 
 const READ_BUFFER_BYTES: usize = 1 << 20;
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(in crate::cli) enum Connectors {
+    /// This cluster replaces the original, which has stopped
+    Run,
+    /// This is a trial, which must not use the original's servers
+    Pause,
+}
 
 pub(super) fn open(path: &Path) -> Result<File, Problem> {
     let file = if path == Path::new("-") {
@@ -42,6 +52,7 @@ pub(super) fn verify(
     let verified = verified.map_err(|error| to_problem(path, &error))?;
     let mut info = BackupInfo::new(path, metered.done, verified.header, &verified.omissions);
     info.data = Some(summary(verified.contents));
+    info.has_running_connectors = verified.contents.running_connectors > 0;
     drop(metered);
     warn_of(&verified.omissions, output);
     Ok(info)
@@ -53,6 +64,7 @@ pub(super) fn restore(
     keys: &Identities,
     dir: &Path,
     yes: bool,
+    connectors: Option<Connectors>,
     output: &Output,
 ) -> Result<BackupInfo, Failure> {
     let file = open(path)?;
@@ -64,6 +76,7 @@ pub(super) fn restore(
     };
     rewind()?;
     let info = verify(path, &file, keys, output)?;
+    let connectors = decide(connectors, info.has_running_connectors)?;
     if info.is_partial && !yes {
         ask("Restore a partial backup?")?;
     }
@@ -83,6 +96,7 @@ pub(super) fn restore(
         &mut keys.decrypt(path, reader)?,
         &NodeConfig::default().name,
         SystemClock.now(),
+        connectors,
     );
     restored.map_err(|error| match error {
         BackupError::NotEmpty | BackupError::Store(_) | BackupError::Disk(_) => Problem::new(
@@ -100,6 +114,21 @@ pub(super) fn restore(
         )
     })?;
     Ok(info)
+}
+
+/// Neither choice is a safe default. Running connectors take the messages of an original that is
+/// still in use, and paused sinks drop theirs once they are full.
+fn decide(choice: Option<Connectors>, has_running: bool) -> Result<RestoredConnectors, Problem> {
+    match choice {
+        Some(Connectors::Pause) => Ok(RestoredConnectors::Paused),
+        None if has_running => {
+            let error = "the backup's sinks and sources would use the original cluster's servers";
+            let hint = "pass --connectors run if this cluster replaces the original, or \
+                        --connectors pause for a trial";
+            Err(Problem::usage(error).with_hint(hint))
+        }
+        Some(Connectors::Run) | None => Ok(RestoredConnectors::Unchanged),
+    }
 }
 
 fn to_problem(path: &Path, error: &BackupError) -> Problem {

@@ -18,6 +18,7 @@ use quorate_core::{
 };
 use quorate_model::cluster::ClusterName;
 use quorate_model::ids::{NodeId, Timestamp};
+use quorate_model::state::RestoredConnectors;
 use quorate_model::timing::Timing;
 use quorate_raft_store::{Engine, StoreError};
 use quorate_replicant::{self as replicant, Replicant, ReplicantIdentity, ReplicantSettings};
@@ -179,7 +180,9 @@ impl<S: Scenario> Process<S> {
     pub fn restore(self: &Arc<Self>, mut backup: &[u8]) -> Result<(), String> {
         let platform = SimPlatform(Arc::clone(self));
         let now = self.machine.clock.now();
-        quorate_core::restore_backup(&platform, &mut backup, &self.machine.name(), now)
+        let name = self.machine.name();
+        let connectors = RestoredConnectors::Unchanged;
+        quorate_core::restore_backup(&platform, &mut backup, &name, now, connectors)
             .map_err(|error| error.to_string())
     }
 
