@@ -97,6 +97,33 @@ fn ordered_queue_finishes_each_generation_before_the_next() {
     });
 }
 
+/// The hanging publisher has jobs in three generations.
+#[test]
+fn hanging_job_of_a_former_partition_holds_only_its_publisher() {
+    run(cluster(1, 2), |sim| {
+        resize(sim, 2);
+        let mut ordered = spec(ObjectKind::Queue, "q");
+        ordered.policy_mut().unwrap().is_ordered = true;
+        let queue = create(sim, "q", ordered);
+        let mut worker = subscribed(sim, 2, "worker", "$queue/q");
+        let [mut hanging, mut bystander] = ["hanging", "bystander"].map(|id| sim.connect(3, id));
+        hanging.publish(&qos1("q/hanging", &[0]));
+        let job = worker.expect_message("q/hanging", &[0]);
+        for (number, count) in [(1, 2), (2, 1)] {
+            repartition(sim, queue, count);
+            hanging.publish(&qos1("q/hanging", &[number]));
+            bystander.publish(&qos1("q/bystander", &[number]));
+            sim.within(4_000, || worker.expect_and_ack("q/bystander", &[number]));
+        }
+        sim.sleep(2_000);
+        worker.expect_nothing_pending();
+        worker.acknowledge(&job.as_publish());
+        for number in [1, 2] {
+            worker.expect_and_ack("q/hanging", &[number]);
+        }
+    });
+}
+
 #[test]
 fn job_of_any_partition_goes_to_the_idle_worker() {
     run(cluster(1, 2), |sim| {
