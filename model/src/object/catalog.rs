@@ -7,7 +7,8 @@ use thiserror::Error;
 use super::connector::{MAX_CONNECTOR_BYTES, Options};
 use super::definition::{DeliveryPolicy, InvalidSpec, Object, ObjectKind, ObjectName, ObjectSpec};
 use super::partition::{
-    self, MAX_NUMBERS, ObjectShard, Partition, Partitioning, Partitionings, Phase, fair_limit,
+    self, HeldPublishers, MAX_NUMBERS, ObjectShard, Partition, Partitioning, Partitionings, Phase,
+    fair_limit,
 };
 use super::payload_schema::{
     MAX_SCHEMA_BYTES, MAX_SCHEMAS, MAX_TOTAL_SCHEMA_BYTES, PayloadSchema, SchemaId, SchemaRegistry,
@@ -248,6 +249,7 @@ static DEFAULT_USAGE: ObjectUsage = ObjectUsage {
     cap_bytes: None,
     waiting_bytes: 0,
     dead_letter_bytes: 0,
+    waiting_publishers: None,
 };
 
 impl ObjectStatus {
@@ -324,6 +326,23 @@ impl Catalog {
     /// The partitions that are closed, but not empty.
     pub fn unfinished_partitions(&self) -> impl Iterator<Item = &Partition> {
         self.unfinished.iter().filter_map(|id| self.partition(*id))
+    }
+
+    pub fn held_publishers(&self, id: ObjectId) -> HeldPublishers {
+        let Some(partition) = self.partition(id).filter(|partition| partition.is_held) else {
+            return HeldPublishers::Nobody;
+        };
+        let first_of_generation = id.partition_number() - partition.index;
+        let earlier = self.partitions_of(id).take(first_of_generation.into());
+        let mut held = Vec::new();
+        for closing in earlier.filter(|earlier| earlier.phase == Phase::Closing) {
+            let Some(keys) = &self.usage(closing.id()).waiting_publishers else {
+                return HeldPublishers::All;
+            };
+            held.extend_from_slice(keys);
+        }
+        held.sort_unstable();
+        HeldPublishers::Only(held)
     }
 
     /// The revision of the latest change in any object's number of partitions, or 0.
@@ -809,6 +828,13 @@ impl Catalog {
             let object = self.get(*id).cloned();
             changes.extend(object.map(|object| self.change_of(object, partitioning)));
         }
+        for (id, usage) in self.usages() {
+            if usage.waiting_publishers.is_some() {
+                let mut usage = Box::new(usage.clone());
+                usage.waiting_publishers = None;
+                changes.push(CatalogChange::UsageSet(id, usage));
+            }
+        }
         changes
     }
 
@@ -1016,6 +1042,11 @@ impl Schema for Usages {
         hasher.write_option(usage.cap_bytes);
         hasher.write_u64(usage.waiting_bytes);
         hasher.write_u64(usage.dead_letter_bytes);
+        let keys = usage.waiting_publishers.as_deref();
+        hasher.write_option(keys.map(|keys| keys.len() as u64));
+        for key in keys.unwrap_or_default() {
+            hasher.write_u64(*key);
+        }
         for holdings in [&usage.largest, &usage.largest_in_dead_letters] {
             hasher.write_u64(holdings.len() as u64);
             for holding in holdings {
@@ -1030,7 +1061,7 @@ impl Schema for Usages {
 
     fn row_bytes(_: &ObjectId, usage: &ObjectUsage) -> usize {
         let length = |name: &Option<String>| name.as_ref().map_or(0, String::len);
-        let mut bytes = 80;
+        let mut bytes = 96 + 8 * usage.waiting_publishers.as_ref().map_or(0, Vec::len);
         for holding in usage.largest.iter().chain(&usage.largest_in_dead_letters) {
             let publisher = &holding.publisher;
             bytes += 64 + length(&publisher.principal) + length(&publisher.client_id);

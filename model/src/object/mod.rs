@@ -46,7 +46,8 @@ pub use definition::{
     ObjectKind, ObjectName, ObjectSpec, Overflow, QueueSpec,
 };
 pub use partition::{
-    MAX_PARTITIONS, ObjectShard, Partition, PartitionOffset, Partitioning, Phase, fair_limit,
+    HeldPublishers, MAX_PARTITIONS, ObjectShard, Partition, PartitionOffset, Partitioning, Phase,
+    fair_limit,
 };
 pub use payload_schema::{MAX_SCHEMA_BYTES, PayloadSchema, SchemaId, SchemaRegistry};
 pub use placement::{ConnectorPlacement, HANDOVER_MS, NO_KAFKA_SUFFIX, Relocation};

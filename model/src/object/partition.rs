@@ -5,7 +5,7 @@ use std::num::NonZeroU8;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::definition::Object;
+use super::definition::{Object, ObjectKind};
 use crate::digest::RowHasher;
 use crate::ids::{ObjectId, Offset, Revision};
 use crate::stable_hash::ClientHash;
@@ -66,8 +66,29 @@ pub struct Partition {
     pub count: u8,
     /// The revision at which the next generation took over. `None` while it is open.
     pub closed_at: Option<Revision>,
-    /// It must deliver nothing yet, because its publishers may have earlier messages waiting.
+    /// Its publishers may have earlier messages waiting. A sink must deliver nothing yet, and a
+    /// queue nothing of its [`HeldPublishers`].
     pub is_held: bool,
+}
+
+/// The publishers whose messages in a partition must wait for those in earlier generations.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HeldPublishers {
+    /// For good, unless the cluster is restored.
+    Nobody,
+    /// Their keys, in ascending order.
+    Only(Vec<u64>),
+    All,
+}
+
+impl HeldPublishers {
+    pub fn contains(&self, key: u64) -> bool {
+        match self {
+            Self::Nobody => false,
+            Self::Only(keys) => keys.binary_search(&key).is_ok(),
+            Self::All => true,
+        }
+    }
 }
 
 /// A place among the messages of all partitions of an object. The first partition's are its
@@ -242,7 +263,8 @@ impl Partition {
 
     /// Whether it needs a worker or consumers now.
     pub fn is_served(&self) -> bool {
-        self.phase != Phase::Empty && !self.is_held
+        let holds_by_publisher = self.object.spec.kind() == ObjectKind::Queue;
+        self.phase != Phase::Empty && (!self.is_held || holds_by_publisher)
     }
 }
 

@@ -23,7 +23,8 @@ pub struct Holding {
     pub percent: u8,
 }
 
-/// What the object shard's leader reports about an object that is short of space.
+/// What the object shard's leader reports about an object that is short of space, or has several
+/// partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ObjectUsage {
     /// The time until a queue or sink, or a stream that refuses, reaches its size limit. `None`
@@ -40,6 +41,9 @@ pub struct ObjectUsage {
     /// About the size of each [`Part`]. 0 unless the object has other partitions, which need to know.
     pub waiting_bytes: u64,
     pub dead_letter_bytes: u64,
+    /// For a closing partition of an ordered queue: the keys of all publishers that may still have
+    /// a message waiting in it. `None` while they are unknown, or too many.
+    pub waiting_publishers: Option<Vec<u64>>,
 }
 
 /// Each part of an object has the object's size limit for itself.
@@ -71,6 +75,7 @@ impl ObjectUsage {
             cap_bytes: caps.reduce(u64::saturating_add),
             waiting_bytes: total(Part::Waiting),
             dead_letter_bytes: total(Part::DeadLetters),
+            waiting_publishers: None,
         }
     }
 }

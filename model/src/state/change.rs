@@ -123,7 +123,7 @@ pub enum Change {
 const _: () = assert!(size_of::<ArchivedChange>() <= 32);
 
 impl Change {
-    /// False for a usage, which changes often and which only operators read.
+    /// False for a usage, which changes often and which no broker reads.
     pub fn affects_catalog(&self) -> bool {
         matches!(self, Self::Catalog(change) if !matches!(**change, CatalogChange::UsageSet(..)))
     }

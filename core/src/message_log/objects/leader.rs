@@ -19,7 +19,7 @@ use quorate_model::message_log::objects::{ObjectCommand, ObjectTables};
 use quorate_model::message_log::{LogAlarm, ShardCommand, Urgency};
 use quorate_model::object::{
     Catalog, CatalogCommand, Holding, Object, ObjectKind, ObjectShard, ObjectStatus, ObjectUsage,
-    Overflow, Part, ShardCatalog, fair_limit,
+    Overflow, Part, Phase, ShardCatalog, fair_limit,
 };
 use quorate_model::quota::Quotas;
 use quorate_model::state::ClusterState;
@@ -333,7 +333,7 @@ impl Leader<'_> {
         if self.dropped_at.len() > dropping {
             changed.extend(self.update_statuses().await?);
         }
-        self.report_usages(&changed).await?;
+        self.report_usages(term, &changed).await?;
         self.forget_deleted().await?;
         self.prune_editions().await?;
         checkpointed?;
@@ -494,7 +494,11 @@ impl Leader<'_> {
     }
 
     /// The objects whose status has `changed` go first.
-    async fn report_usages(&mut self, changed: &BTreeSet<ObjectId>) -> Result<(), RetentionError> {
+    async fn report_usages(
+        &mut self,
+        term: u64,
+        changed: &BTreeSet<ObjectId>,
+    ) -> Result<(), RetentionError> {
         let core = self.log.peers.core();
         let settings = self.settings();
         if settings.is_v3 {
@@ -537,6 +541,13 @@ impl Leader<'_> {
                 // The alarm outlasts the backlog, and must still name its cause.
                 waiting = Holders::Unchanged;
             }
+            let mut waiting_publishers = None;
+            let phase = whole.partition(id).map(|partition| partition.phase);
+            if phase == Some(Phase::Closing) {
+                let known = fetch::waiting_publishers(core, self.shard, term, id).await;
+                // A sealed partition gains none, so a previous leader's report stays true.
+                waiting_publishers = known.or_else(|| old.waiting_publishers.clone());
+            }
             let new = ObjectUsage {
                 full_in_secs,
                 largest: self.name(waiting, &old.largest).await?,
@@ -546,6 +557,7 @@ impl Leader<'_> {
                 cap_bytes,
                 waiting_bytes: usage::reported_bytes(whole, id, Part::Waiting, &tables),
                 dead_letter_bytes: usage::reported_bytes(whole, id, Part::DeadLetters, &tables),
+                waiting_publishers,
             };
             commands.extend(usage_change(id, old, new));
         }

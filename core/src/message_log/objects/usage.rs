@@ -138,6 +138,7 @@ pub(super) fn is_material(old: &ObjectUsage, new: &ObjectUsage) -> bool {
     !is_same_time
         || old.waiting_bytes != new.waiting_bytes
         || old.dead_letter_bytes != new.dead_letter_bytes
+        || old.waiting_publishers != new.waiting_publishers
         || !is_same_cap
         || !are_alike(&old.largest, &new.largest)
         || !are_alike(&old.largest_in_dead_letters, &new.largest_in_dead_letters)

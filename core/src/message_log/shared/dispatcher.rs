@@ -18,7 +18,7 @@ use quorate_model::message_log::objects::{ObjectOutcomes, ObjectTables};
 use quorate_model::message_log::{
     Assignment, ConsumerReport, FetchedMessage, GroupDelivery, MessageBatch, MessageBatchWriter,
 };
-use quorate_model::object::DeliveryPolicy;
+use quorate_model::object::{DeliveryPolicy, HeldPublishers};
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::GroupCursor;
 use quorate_model::topic::filter::TopicFilter;
@@ -96,6 +96,8 @@ pub(super) trait Source {
 
     /// `None` unless this is the object shard, and the object exists and has consumers.
     fn policy(&self, id: ObjectId) -> Option<DeliveryPolicy>;
+
+    fn held_publishers(&self, id: ObjectId) -> HeldPublishers;
 
     /// The tenant of an object. The delayed messages belong to the default one.
     fn owner(&self, id: ObjectId) -> TenantId;
@@ -350,7 +352,8 @@ impl Dispatcher {
         self.last_id += 1;
         let id = self.last_id;
         let owner = source.owner(object);
-        let schedule = Schedule::new(object, owner, policy, source.cluster_version());
+        let held = source.held_publishers(object);
+        let schedule = Schedule::new(object, owner, policy, held, source.cluster_version());
         let progress = Progress::Schedule(Box::new(schedule));
         let mut group =
             GroupDeliveryState::new(id, &object.key(), progress, next, next, self.start_offset);
@@ -814,10 +817,13 @@ impl Dispatcher {
             .map(|object| (object.id, object))
             .collect();
         let mut due = Vec::new();
-        for (id, group) in &self.groups {
-            let Progress::Schedule(schedule) = &group.progress else {
+        for (id, group) in &mut self.groups {
+            let Progress::Schedule(schedule) = &mut group.progress else {
                 continue;
             };
+            if schedule.held != HeldPublishers::Nobody {
+                schedule.held = source.held_publishers(schedule.id);
+            }
             let committed = by_object.get(&schedule.id).copied();
             if committed.is_some() || group.needs_refresh(&tables) {
                 due.push((*id, committed));
@@ -829,6 +835,27 @@ impl Dispatcher {
                 group.refresh_schedule(committed, &tables, time);
             });
         }
+    }
+
+    /// See `ObjectUsage::waiting_publishers`. They are unknown until the partition is sealed, and
+    /// has been scanned for a consumer.
+    pub(super) fn waiting_publishers(
+        &mut self,
+        source: &impl Source,
+        partition: ObjectId,
+    ) -> Option<Vec<u64>> {
+        let id = *self.ids.get(&GroupKey::Object(partition))?;
+        let position = self.position(id);
+        let group = self.groups.get_mut(&id)?;
+        let scanned_to = group.next.max(position);
+        let Progress::Schedule(schedule) = &mut group.progress else {
+            return None;
+        };
+        // The end is read after the seal, so that no message of the partition follows it.
+        if schedule.sealed_end.is_none() && source.objects().is_sealed(partition) {
+            schedule.sealed_end = Some(source.end());
+        }
+        schedule.waiting_publishers(scanned_to)
     }
 
     /// Tells the group's consumers that they can forget their acks below `cursor`.

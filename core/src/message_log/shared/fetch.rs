@@ -10,7 +10,7 @@ use quorate_model::message_log::objects::ObjectTables;
 use quorate_model::message_log::{
     Assignment, GroupFetchRequest, LogReply, LogRequest, LogResponse,
 };
-use quorate_model::object::DeliveryPolicy;
+use quorate_model::object::{DeliveryPolicy, HeldPublishers};
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::command::Command;
@@ -145,6 +145,11 @@ impl Source for ShardSource<'_> {
             .core
             .read_local(|state| state.view().catalog().policy(id));
         policy.filter(|_| self.shard.stores_objects)
+    }
+
+    fn held_publishers(&self, id: ObjectId) -> HeldPublishers {
+        self.core
+            .read_local(|state| state.view().catalog().held_publishers(id))
     }
 
     fn owner(&self, id: ObjectId) -> TenantId {
@@ -328,6 +333,18 @@ pub(crate) async fn on_outcomes_committed(
     };
     // If the leader has changed, its successor starts from the shard's state.
     let _ = with_dispatcher(shard, term, record).await;
+}
+
+/// See `ObjectUsage::waiting_publishers`.
+pub(crate) async fn waiting_publishers(
+    core: &Core,
+    shard: &Shard,
+    term: u64,
+    partition: ObjectId,
+) -> Option<Vec<u64>> {
+    let source = ShardSource { core, shard };
+    let list = |dispatcher: &mut Dispatcher| dispatcher.waiting_publishers(&source, partition);
+    with_dispatcher(shard, term, list).await.ok()?
 }
 
 /// Commits the cursors of logged groups while this core leads the session shard. Never returns.

@@ -73,6 +73,10 @@ impl Publishers {
         self.by_key.len()
     }
 
+    pub(super) fn keys(&self) -> impl Iterator<Item = u64> {
+        self.by_key.keys().copied()
+    }
+
     pub(super) fn deferred_count(&self) -> usize {
         self.by_offset.len()
     }

@@ -23,7 +23,7 @@ use quorate_model::message_log::objects::{
     Failure, ObjectOutcomes, ObjectTables, Pending, message_size,
 };
 use quorate_model::message_log::{FailedAttempt, FetchedMessage, Record};
-use quorate_model::object::DeliveryPolicy;
+use quorate_model::object::{DeliveryPolicy, HeldPublishers};
 
 use super::publishers::Publishers;
 use super::turns::LaneKey;
@@ -52,6 +52,8 @@ const MAX_GAPS: u64 = ObjectTables::MAX_GAPS / 2;
 /// No new message is loaded while this many are loaded or have failed since the last checkpoint. A
 /// deferred publisher counts as one. That bounds the size of a checkpoint.
 const MAX_UNCOMMITTED: usize = 32_768;
+/// The most that a closing partition reports, because every view gets each report.
+const MAX_WAITING_PUBLISHERS: usize = 256;
 
 /// What has become of the loaded messages.
 #[derive(Clone, Copy)]
@@ -112,6 +114,10 @@ pub(super) struct Schedule {
     pub(super) id: ObjectId,
     owner: TenantId,
     pub(super) policy: DeliveryPolicy,
+    /// Their messages are loaded or deferred like any others, but are not ready.
+    pub(super) held: HeldPublishers,
+    /// For a sealed partition, an offset after its last message.
+    pub(super) sealed_end: Option<Offset>,
     pub(super) cluster_version: u16,
     /// Has every scanned message from the object's cursor on, unless that is acked, removed,
     /// deferred, pending or in `failed`.
@@ -141,12 +147,15 @@ impl Schedule {
         id: ObjectId,
         owner: TenantId,
         policy: DeliveryPolicy,
+        held: HeldPublishers,
         cluster_version: u16,
     ) -> Self {
         Self {
             id,
             owner,
             policy,
+            held,
+            sealed_end: None,
             cluster_version,
             loaded: BTreeMap::new(),
             publishers: Publishers::default(),
@@ -419,7 +428,17 @@ impl Schedule {
         let row = self.get(offset)?;
         let is_next = !self.policy.is_ordered || self.first_of(row.key) == Some(offset);
         let is_due = row.due <= self.now && !self.failed.contains_key(&offset);
-        (is_next && is_due).then_some(row)
+        (is_next && is_due && !self.held.contains(row.key)).then_some(row)
+    }
+
+    /// The scan has offered every message before `scanned_to`. Only an ordered queue knows all its
+    /// publishers, because it also keeps the failed messages loaded.
+    pub(super) fn waiting_publishers(&self, scanned_to: Offset) -> Option<Vec<u64>> {
+        let is_complete = self.policy.is_ordered && scanned_to >= self.sealed_end?;
+        if !is_complete || self.publishers.len() > MAX_WAITING_PUBLISHERS {
+            return None;
+        }
+        Some(self.publishers.keys().collect())
     }
 
     /// A late ack counts too, even for a dead letter. Returns a message that may have become ready.

@@ -16,7 +16,7 @@ use quorate_model::message_log::{
     Addressees, Assignment, Author, ConsumerReport, FailedAttempt, FetchedMessage, GroupReport,
     LoggedFor, Placement, Record,
 };
-use quorate_model::object::DeliveryPolicy;
+use quorate_model::object::{DeliveryPolicy, HeldPublishers};
 use quorate_model::retained::QoS;
 use quorate_model::routing::affinity::{Affinity, RoutingKey};
 use quorate_model::stable_hash::{ClientHash, stable_hash};
@@ -150,6 +150,10 @@ impl Source for Log {
 
     fn policy(&self, id: ObjectId) -> Option<DeliveryPolicy> {
         self.objects.progress(id).map(|_| self.policy)
+    }
+
+    fn held_publishers(&self, _: ObjectId) -> HeldPublishers {
+        HeldPublishers::Nobody
     }
 
     fn owner(&self, _: ObjectId) -> TenantId {

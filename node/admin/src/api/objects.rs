@@ -178,7 +178,8 @@ pub struct PartitionInfo {
 
 /// `open` takes and delivers messages. After a change in the number of partitions, the former ones are
 /// `closing` until they have delivered theirs, and then `drained` while they have dead letters. New
-/// ones that keep an order are `held` meanwhile: they take messages, but deliver none.
+/// ones that keep an order are `held` meanwhile: they take messages, but a sink delivers none,
+/// and a queue none of the publishers that may have earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PartitionState {
