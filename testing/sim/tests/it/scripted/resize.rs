@@ -99,6 +99,27 @@ fn qos_2_retransmission_is_recognized_by_a_closed_shard() {
     });
 }
 
+#[test]
+fn dup_flag_on_every_message_costs_a_closed_shard_one_lookup() {
+    run(cluster(1, 2), |sim| {
+        let mut publisher = sim.connect_persistent(3, "publisher");
+        resize(sim, 2);
+        sim.sleep(2_000);
+        let core = sim.machine(1).core_node().unwrap();
+        let entries = || core.shards()[0].raft.applied.unwrap();
+        let before = entries();
+        for _ in 0..50 {
+            publisher.publish(&Publish {
+                duplicate: true,
+                ..message("t", QoS::ExactlyOnce, b"x")
+            });
+        }
+        // The shard may also be trimmed meanwhile.
+        let written = entries() - before;
+        assert!(written < 5, "{written} entries");
+    });
+}
+
 /// Both have messages of the old shard that they have not acknowledged when the new ones begin.
 #[test]
 fn connected_clients_follow_a_resize() {
