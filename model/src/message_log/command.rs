@@ -82,6 +82,8 @@ pub enum ShardReply {
     RoutedAt {
         revision: Revision,
     },
+    /// The reply to `LookUpId` in a sealed shard that has no ID of that session, and so never will.
+    NoIdsLeft,
 }
 
 /// The result of one request to a shard: a reply for each command, in order.

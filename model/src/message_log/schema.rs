@@ -51,6 +51,7 @@ impl Schema for ShardRequests {
                     hasher.write_u64(6);
                     hasher.write_u64(revision.get());
                 }
+                ShardReply::NoIdsLeft => hasher.write_u64(7),
                 ShardReply::Done => hasher.write_u64(0),
                 ShardReply::Appended { end } => {
                     hasher.write_u64(1);

@@ -258,6 +258,10 @@ impl ShardState {
             }
             ShardCommand::LookUpId { id } => {
                 self.accept_epoch(*id);
+                let session = id.unreleased.session;
+                if self.sealed_end().is_some() && self.unreleased_of(session).next().is_none() {
+                    return ShardReply::NoIdsLeft;
+                }
                 let is_stored = self.unreleased.get(&id.unreleased).is_some();
                 match self.objects.routed_at(id.unreleased) {
                     Some(revision) => ShardReply::RoutedAt { revision },
@@ -430,12 +434,15 @@ impl ShardState {
         if self.publishers.remove(&session).is_none() {
             return;
         }
-        let bounds = [0, u16::MAX].map(|packet_id| UnreleasedId { session, packet_id });
-        let unreleased = self.unreleased.range(bounds[0]..=bounds[1]);
-        let unreleased: Vec<_> = unreleased.map(|(id, ())| *id).collect();
+        let unreleased: Vec<_> = self.unreleased_of(session).collect();
         for id in unreleased {
             self.release(id);
         }
+    }
+
+    fn unreleased_of(&self, session: SessionId) -> impl Iterator<Item = UnreleasedId> {
+        let [first, last] = [0, u16::MAX].map(|packet_id| UnreleasedId { session, packet_id });
+        self.unreleased.range(first..=last).map(|(id, ())| *id)
     }
 
     fn release(&mut self, id: UnreleasedId) {

@@ -18,5 +18,6 @@ pub(crate) use group_consumer::{ConsumerConfig, GroupConsumer, MemberStatus, Set
 pub(crate) use object_windows::{ObjectWindows, WindowCharge};
 pub(crate) use tail::{FetchOutcome, Tail, TailBatch};
 pub(crate) use writer::{
-    IdOperation, IdOutcome, IdWaiter, LogWaiter, LogWaiters, LogWriter, ProbeId, record_id_outcomes,
+    IdOperation, IdOutcome, IdWaiter, LogWaiter, LogWaiters, LogWriter, LookupOutcome, ProbeId,
+    record_id_outcomes,
 };

@@ -50,9 +50,8 @@ pub(crate) enum LogWaiter {
     Probe {
         session: SessionHandle,
         probe: ProbeId,
-        outcome: IdOutcome,
-        /// See `ShardReply::RoutedAt`.
-        routed_at: Revision,
+        /// `Failed` until `record_id_outcomes` is called.
+        outcome: LookupOutcome,
     },
 }
 
@@ -93,37 +92,49 @@ pub(crate) enum IdOutcome {
     Succeeded,
 }
 
+/// What one shard has answered to a lookup.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum LookupOutcome {
+    Failed,
+    NotFound,
+    /// See `ShardReply::NoIdsLeft`.
+    NoIdsLeft,
+    /// With the revision of `ShardReply::RoutedAt`, or 0.
+    Found(Revision),
+}
+
+impl From<LookupOutcome> for IdOutcome {
+    fn from(outcome: LookupOutcome) -> Self {
+        match outcome {
+            LookupOutcome::Failed => Self::Failed,
+            LookupOutcome::NotFound | LookupOutcome::NoIdsLeft => Self::NotFound,
+            LookupOutcome::Found(_) => Self::Succeeded,
+        }
+    }
+}
+
 pub(crate) type LogWaiters = Vec<(ReactorNumber, LogWaiter)>;
 
 /// Call this for a batch that has been written. Its lookups and their replies are in the same order.
 pub(crate) fn record_id_outcomes(waiters: &mut LogWaiters, replies: &[ShardReply]) {
     let mut lookups = replies.iter().filter_map(|reply| match reply {
-        ShardReply::RoutedAt { revision } => Some((IdOutcome::Succeeded, *revision)),
-        ShardReply::LookedUp { is_stored: true } => {
-            Some((IdOutcome::Succeeded, Revision::default()))
-        }
-        ShardReply::LookedUp { is_stored: false } => {
-            Some((IdOutcome::NotFound, Revision::default()))
-        }
+        ShardReply::RoutedAt { revision } => Some(LookupOutcome::Found(*revision)),
+        ShardReply::LookedUp { is_stored: true } => Some(LookupOutcome::Found(Revision::default())),
+        ShardReply::LookedUp { is_stored: false } => Some(LookupOutcome::NotFound),
+        ShardReply::NoIdsLeft => Some(LookupOutcome::NoIdsLeft),
         _ => None,
     });
     for (_, waiter) in waiters {
-        let mut next_lookup = || {
-            lookups
-                .next()
-                .unwrap_or((IdOutcome::Failed, Revision::default()))
-        };
+        let mut next_lookup = || lookups.next().unwrap_or(LookupOutcome::Failed);
         match waiter {
             LogWaiter::Message(_) => {}
             LogWaiter::Id { waiter, outcome } => {
                 *outcome = match waiter.operation {
                     IdOperation::Release { .. } => IdOutcome::Succeeded,
-                    IdOperation::Lookup { .. } => next_lookup().0,
+                    IdOperation::Lookup { .. } => next_lookup().into(),
                 };
             }
-            LogWaiter::Probe {
-                outcome, routed_at, ..
-            } => (*outcome, *routed_at) = next_lookup(),
+            LogWaiter::Probe { outcome, .. } => *outcome = next_lookup(),
         }
     }
 }

@@ -37,7 +37,7 @@ use quorate_mqtt::time::MonotonicTime;
 
 use crate::internode::batching::Patience;
 use crate::internode::message_log::{
-    IdOperation, IdOutcome, IdWaiter, LogWaiter, ProbeId, WindowCharge,
+    IdOperation, IdOutcome, IdWaiter, LogWaiter, LookupOutcome, ProbeId, WindowCharge,
 };
 use crate::internode::proposals::{AppendSlot, Continuation};
 use crate::messaging::forwarding::Forwarder;
@@ -318,22 +318,26 @@ impl Appender {
 }
 
 /// The client's shards in the generations before its current one, in which its session has existed.
+/// Leaves out those that are known to have none of its packet IDs.
 fn former_shards<'a>(
     entry: &SessionEntry,
     shared: &'a Shared,
 ) -> impl Iterator<Item = u8> + use<'a> {
     let session = entry.persistent.as_ref().map(|persistent| persistent.id());
+    let vacated = entry.persistent.as_ref().map(|state| state.vacated_shards);
+    let vacated = vacated.unwrap_or_default();
     let client = ClientHash::from_client(entry.session.client_id());
     let log = &shared.log;
     let mut later = log.generation_before(entry.generation.shards);
-    std::iter::from_fn(move || {
+    let shards = std::iter::from_fn(move || {
         let successor =
             later.filter(|later| session.is_some_and(|id| !id.is_after(later.since)))?;
         // Object shards lie between the generations.
         let mut ends = (0..=successor.shards.start).rev();
         later = ends.find_map(|end| log.generation_before(end));
         Some(later?.shard_of(client.0))
-    })
+    });
+    shards.filter(move |shard| !vacated.contains(*shard))
 }
 
 /// The shards that may have a retransmitted message where this node would not put it.
@@ -506,8 +510,7 @@ impl AppendHandler<'_> {
         let waiter = LogWaiter::Probe {
             session,
             probe,
-            outcome: IdOutcome::Failed,
-            routed_at: Revision::default(),
+            outcome: LookupOutcome::Failed,
         };
         let writer = &self.shared.log.shard(shard).writer;
         writer.look_up(id, (self.turn.reactor(), waiter), Patience::None);
@@ -518,8 +521,7 @@ impl AppendHandler<'_> {
         shard: u8,
         session: SessionHandle,
         (connection, packet_id): ProbeId,
-        outcome: IdOutcome,
-        routed_at: Revision,
+        outcome: LookupOutcome,
     ) {
         let entry = self.sessions.resolve_mut(session);
         let entry = entry.filter(|entry| entry.connection == Some(connection));
@@ -527,11 +529,17 @@ impl AppendHandler<'_> {
             return;
         };
         match outcome {
-            IdOutcome::Succeeded => persistent.mark_unreleased(packet_id, IdHolder::Shard(shard)),
-            IdOutcome::NotFound => {
+            LookupOutcome::Found(_) => {
+                persistent.mark_unreleased(packet_id, IdHolder::Shard(shard));
+            }
+            LookupOutcome::NotFound => {
                 persistent.take_unreleased(packet_id, IdHolder::Shard(shard));
             }
-            IdOutcome::Failed => {
+            LookupOutcome::NoIdsLeft => {
+                persistent.take_unreleased(packet_id, IdHolder::Shard(shard));
+                persistent.vacated_shards.insert(shard);
+            }
+            LookupOutcome::Failed => {
                 let reason = ReasonCode::ServerBusy;
                 return self
                     .sessions
@@ -540,7 +548,7 @@ impl AppendHandler<'_> {
         }
         if let Some(probe) = &mut persistent.probe {
             probe.outstanding -= 1;
-            if outcome == IdOutcome::Succeeded {
+            if let LookupOutcome::Found(routed_at) = outcome {
                 probe.found.push((shard, routed_at));
             }
         }

@@ -939,10 +939,9 @@ impl PublishHandler<'_> {
                 session,
                 probe,
                 outcome,
-                routed_at,
             } => {
                 self.append_handler()
-                    .on_probed(shard, session, probe, outcome, routed_at);
+                    .on_probed(shard, session, probe, outcome);
             }
         }
     }

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::mem;
 
 use quorate_model::ids::{ObjectId, Offset, Revision, SessionId, Timestamp};
+use quorate_model::limits::MAX_SHARDS;
 use quorate_model::message_log::MessageId;
 use quorate_model::message_log::objects::StreamPosition;
 use quorate_model::session::hold::{LoginRights, Withholding};
@@ -56,6 +57,22 @@ pub(crate) struct Probe {
     pub(crate) found: Vec<(u8, Revision)>,
 }
 
+/// Has a bit for each closed shard. A log that has been resized has at most `MAX_SHARDS` in all.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ClosedShards(u64);
+
+const _: () = assert!(MAX_SHARDS as u32 <= u64::BITS);
+
+impl ClosedShards {
+    pub(crate) const fn insert(&mut self, shard: u8) {
+        self.0 |= 1 << shard;
+    }
+
+    pub(crate) const fn contains(self, shard: u8) -> bool {
+        self.0 & (1 << shard) != 0
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct PersistentSession {
     /// Distinguishes this session from earlier and later ones with the same client ID.
@@ -82,6 +99,8 @@ pub(crate) struct PersistentSession {
     /// Each is listed with whatever remembers it.
     unreleased: BTreeSet<(PacketId, IdHolder)>,
     pub(crate) probe: Option<Box<Probe>>,
+    /// The sealed shards in which a probe has found none of the session's packet IDs.
+    pub(crate) vacated_shards: ClosedShards,
     /// Like `SessionEntry::passed_broadcast`, for the broadcasts from the log.
     pub(crate) passed_broadcast: u64,
     /// As in `SessionCheckpoint`.
@@ -147,6 +166,7 @@ impl PersistentSession {
             last_served_at,
             unreleased: BTreeSet::new(),
             probe: None,
+            vacated_shards: ClosedShards::default(),
             passed_broadcast: 0,
             streams: checkpoint.streams.clone(),
             replay: None,
