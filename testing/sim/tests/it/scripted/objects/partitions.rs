@@ -150,6 +150,37 @@ fn job_of_any_partition_goes_to_the_idle_worker() {
     });
 }
 
+/// Each worker finishes first in turn, so the third job is often at the other one's node.
+#[test]
+fn job_that_waits_at_a_busy_worker_moves_to_one_that_finishes() {
+    run(cluster(1, 2), |sim| {
+        resize(sim, 2);
+        let one_at_a_time = default_spec(ObjectKind::Queue, "q");
+        create(sim, "q", with_partitions(one_at_a_time, 4));
+        let mut workers = [(2, "one"), (3, "other")]
+            .map(|(machine, id)| subscribed(sim, machine, id, "$queue/q"));
+        let mut publishers = ["a", "b", "c", "d", "e", "f"].map(|id| sim.connect(2, id));
+        // The longer wait ends after the job has been returned several times.
+        for busy_ms in [200, 7_000] {
+            for round in 0..2 * publishers.len() {
+                for _ in 0..2 {
+                    sim.sleep(SETTLE_MS);
+                    publishers[0].publish(&qos1("q/a", b""));
+                }
+                let jobs = workers.each_mut().map(Client::receive);
+                sim.sleep(SETTLE_MS);
+                publishers[round / 2].publish(&qos1("q/a", b"third"));
+                sim.sleep(busy_ms);
+                let first = round % 2;
+                workers[first].acknowledge(&jobs[first].as_publish());
+                let third = sim.within(500, || workers[first].receive_and_ack());
+                assert_eq!(third.as_publish().payload, b"third");
+                workers[1 - first].acknowledge(&jobs[1 - first].as_publish());
+            }
+        }
+    });
+}
+
 /// The queue moves to the shard of a stream that has the message, and away from one too.
 #[test]
 fn qos_2_retransmission_is_stored_once_across_a_change_of_partitions() {
