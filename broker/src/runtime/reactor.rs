@@ -1698,6 +1698,9 @@ impl Reactor {
                 }
                 self.settle();
             }
+            for key in assignment.recalled_groups() {
+                self.queue_handler().recall(key);
+            }
         }
     }
 

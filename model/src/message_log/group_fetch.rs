@@ -121,7 +121,8 @@ pub struct Assignment {
     pub batch: MessageBatch,
     /// In ascending order of offset.
     pub deliveries: Vec<GroupDelivery>,
-    /// The groups that `deliveries` refer to.
+    /// The groups that `deliveries` refer to, and then the [recalled](Self::recalled_groups) ones,
+    /// for which the layout of version 3 has no other place.
     pub groups: Vec<TopicFilter>,
     /// Cursors that have been committed: all of the group's messages below the offset are acked.
     /// `None` means that the group has been deleted, which ends its registration.
@@ -135,6 +136,17 @@ pub struct Assignment {
 }
 
 impl Assignment {
+    /// The partitions for which this consumer has reported that it is busy, while another is idle.
+    /// It should return their messages that no member has taken.
+    pub fn recalled_groups(&self) -> &[TopicFilter] {
+        let indices = self
+            .deliveries
+            .iter()
+            .map(|delivery| delivery.group as usize);
+        let first = indices.max().map_or(0, |last| last + 1);
+        self.groups.get(first..).unwrap_or_default()
+    }
+
     /// The deliveries of each message, with that message unless it has been trimmed.
     pub fn by_message(
         &self,

@@ -494,6 +494,15 @@ impl GroupConsumer {
         }
     }
 
+    /// Ends the pause that follows a returned message.
+    pub(crate) fn end_pause(&mut self, group: &TopicFilter) {
+        if let Some(state) = self.groups.get_mut(group)
+            && state.paused_until.take().is_some()
+        {
+            state.mark_changed(group, &mut self.changed);
+        }
+    }
+
     /// Whether `review` has anything to do.
     pub(crate) fn needs_review(&self) -> bool {
         !self.watched.is_empty() || !self.changed.is_empty()

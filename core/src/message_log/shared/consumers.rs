@@ -52,6 +52,8 @@ pub(super) struct Consumer {
     pub(super) waiting: VecDeque<GroupId>,
     /// What the next poll returns as `Assignment::cursors`.
     pub(super) cursors: BTreeMap<TopicFilter, Option<Offset>>,
+    /// What the next poll returns as `Assignment::recalled_groups`.
+    pub(super) recalls: BTreeSet<TopicFilter>,
     /// In the object shard: the latest report that had outcomes, until a checkpoint has covered it, and
     /// then what the next poll returns as `Assignment::committed_report`.
     pub(super) uncommitted_report: Option<u64>,
@@ -74,6 +76,7 @@ impl Consumer {
             outbox: VecDeque::new(),
             waiting: VecDeque::new(),
             cursors: BTreeMap::new(),
+            recalls: BTreeSet::new(),
             uncommitted_report: None,
             committed_report: None,
             applied_report: 0,
@@ -97,6 +100,7 @@ impl Consumer {
         self.outbox = VecDeque::new();
         self.waiting = VecDeque::new();
         self.cursors.clear();
+        self.recalls.clear();
         // The next session gets its own `Notify`, so that an old poll cannot take its wake-ups.
         std::mem::take(&mut self.wake).notify_one();
     }
@@ -108,6 +112,13 @@ impl Consumer {
     pub(super) fn send(&mut self, group: GroupId, offset: Offset) {
         self.outbox.push_back((group, offset));
         self.wake.notify_one();
+    }
+
+    pub(super) fn recall(&mut self, group: &TopicFilter) {
+        if self.is_open {
+            self.recalls.insert(group.clone());
+            self.wake.notify_one();
+        }
     }
 
     pub(super) fn on_report_committed(&mut self, number: u64) {

@@ -70,6 +70,8 @@ struct Registration {
     max_messages: u32,
     members: u32,
     is_busy: bool,
+    /// It has been told to return what it buffers, and has been assigned nothing since.
+    is_recalled: bool,
     /// The consumer's turns per round: one per connected member, and none while `limit` is zero.
     weight: u32,
     /// The cost and the number of the consumer's messages in `in_flight`.
@@ -121,6 +123,10 @@ impl Registration {
     fn is_current(&self, consumers: &Consumers) -> bool {
         let consumer = consumers.get(&self.consumer);
         consumer.is_some_and(|consumer| consumer.is_in_session(self.session))
+    }
+
+    const fn may_buffer(&self) -> bool {
+        self.is_busy && self.held_messages > 0 && !self.is_recalled
     }
 
     /// Whether a message can be assigned now. If only a full outbox prevents that, the group joins
@@ -366,6 +372,7 @@ impl GroupDeliveryState {
                 max_messages: 0,
                 members: 0,
                 is_busy: false,
+                is_recalled: false,
                 held_messages: 0,
                 is_waiting: false,
             }),
@@ -407,6 +414,7 @@ impl GroupDeliveryState {
         let entry = self.holder(holder);
         entry.held += ready.cost;
         entry.held_messages += 1;
+        entry.is_recalled = false;
     }
 
     fn release(&mut self, offset: Offset) -> Option<InFlight> {
@@ -765,6 +773,27 @@ impl GroupDeliveryState {
             let mut entries = self.registrations.iter_mut();
             if !entries.any(|entry| entry.has_room(id, consumers)) {
                 break;
+            }
+        }
+    }
+
+    /// If a consumer is left with room, asks the busy ones for the messages that they buffer. Must
+    /// follow [`Self::dispatch`].
+    pub(super) fn recall_from_busy(&mut self, consumers: &mut Consumers) {
+        if !self.queue.is_empty() || !self.registrations.iter().any(Registration::may_buffer) {
+            return;
+        }
+        let id = self.id;
+        let mut entries = self.registrations.iter_mut();
+        if !entries.any(|entry| !entry.is_busy && entry.has_room(id, consumers)) {
+            return;
+        }
+        for entry in &mut self.registrations {
+            if entry.may_buffer()
+                && let Some(consumer) = consumers.get_mut(&entry.consumer)
+            {
+                entry.is_recalled = true;
+                consumer.recall(&self.filter);
             }
         }
     }

@@ -435,6 +435,7 @@ impl Dispatcher {
         change(group);
         group.drop_lost_consumers(&self.consumers);
         group.dispatch(&mut self.consumers);
+        group.recall_from_busy(&mut self.consumers);
         group.assert_held_matches_in_flight();
         self.total_queued += group.queued();
         let has_space = self.total_queued < MAX_TOTAL_QUEUED;
@@ -495,6 +496,7 @@ impl Dispatcher {
             bytes += entry.0.as_str().len() as u64;
             assignment.cursors.push(entry);
         }
+        assignment.groups.extend(mem::take(&mut state.recalls));
         assignment.committed_report = state.committed_report.take();
         assignment.applied_report = state.applied_report;
         let wake = Arc::clone(&state.wake);

@@ -249,7 +249,7 @@ async fn serve_as_leader(
         };
         let (assignment, wake) = with_dispatcher(shard, term, poll).await??;
         let has_commits = !assignment.cursors.is_empty() || assignment.committed_report.is_some();
-        if !assignment.deliveries.is_empty() || has_commits {
+        if !assignment.groups.is_empty() || has_commits {
             return Ok(assignment);
         }
         let woken = tokio::time::timeout_at(deadline, wake.notified());

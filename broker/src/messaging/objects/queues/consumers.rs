@@ -141,6 +141,14 @@ impl Partitions {
         }
     }
 
+    /// For when a member has finished a job. A partition whose surplus has been returned would
+    /// otherwise send nothing for up to two seconds.
+    pub(super) fn end_pauses(&self, consumers: &mut Consumers) {
+        for partition in self.consumed() {
+            consumers.of(partition.shard).end_pause(&partition.key);
+        }
+    }
+
     /// Each may send as much of `capacity` as the others leave, and at least an equal part, so that
     /// one's backlog starves no other. Once it is used up, their leaders prefer other reactors.
     pub(super) fn set_capacity(

@@ -157,8 +157,8 @@ struct Buffered {
     /// Its offset is a packed `PartitionOffset`, like those of the members' deliveries.
     delivery: GroupDelivery,
     since: MonotonicTime,
-    /// Another partition may have taken the room that it was sent for. Its leader has then passed
-    /// over other reactors that may be idle.
+    /// Another reactor may be idle. Either the leader has recalled the message, or another
+    /// partition may have taken the room that it was sent for.
     is_contested: bool,
 }
 
@@ -553,6 +553,17 @@ impl QueueHandler<'_> {
         state.active.insert(id);
     }
 
+    /// Lets a review return the queue's buffered messages, unless its members are about to take
+    /// them. Those of its other partitions would wait for the same members.
+    pub(crate) fn recall(&mut self, key: &TopicFilter) {
+        let id = ObjectId::from_key(key.as_str());
+        if let Some(queue) = id.and_then(|id| self.queues.queues.get_mut(&id.object())) {
+            for buffered in &mut queue.buffer {
+                buffered.is_contested = true;
+            }
+        }
+    }
+
     /// Collects the acks, passes messages to the members that have room, and reports to the leader.
     /// Call it once in each turn.
     #[inline]
@@ -878,6 +889,9 @@ impl QueueHandler<'_> {
         let acks = mem::take(&mut queue.acks_since_review);
         let read_ahead = if acks >= MIN_READ_AHEAD { acks } else { 0 };
         let capacity = tally.capacity + read_ahead;
+        if acks > 0 {
+            queue.partitions.end_pauses(&mut state.consumers);
+        }
         queue
             .partitions
             .set_capacity(capacity, tally.succeeding, &mut state.consumers);
