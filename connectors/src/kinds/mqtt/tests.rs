@@ -1,17 +1,24 @@
-//! The link against a scripted broker.
+//! The link and the source against a scripted broker.
+
+use std::time::Duration;
 
 use quorate_model::ids::Offset;
+use quorate_model::object::{ConnectorSpec, Options};
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::codec::frame::{Split, split};
 use quorate_mqtt::codec::{decode, encode};
 use quorate_mqtt::packet::{Acknowledgement, ConnAck, Disconnect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{self, Instant};
 
 use super::link::{Link, Outgoing};
 use super::*;
 use crate::contract::{Fault, Outcome};
+use crate::settings::Context;
 use crate::sockets::Sockets;
+use crate::tenancy::Tenancy;
 
 enum Response {
     Ack(ReasonCode),
@@ -175,4 +182,40 @@ async fn temporary_refusal_leaves_the_publishers_later_messages_unsettled() {
     let link = link(Version::V5, script).await;
     let faults = vec![Fault::Overloaded, Fault::Rejected];
     assert_eq!(request(&link, 0..20).await, (vec![3, 4, 13], faults));
+}
+
+#[tokio::test]
+async fn source_reports_a_silent_broker_and_keeps_its_connection() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let spec = ConnectorSpec {
+        url: format!("mqtt://{}", listener.local_addr().unwrap()),
+        ..ConnectorSpec::default()
+    };
+    // A connection test awaits no SUBACK.
+    let context = Context::for_connection_test(Tenancy::of_default(), Sockets::new(1));
+    let topics = [TopicFilter::new("t").unwrap()];
+    let settings = Settings::new(&spec, &Options::default(), &topics, context).unwrap();
+    let accept = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let connack = Packet::ConnAck(ConnAck::new(ReasonCode::Success));
+        let mut output = Vec::new();
+        encode(Version::V5, &connack, &mut output);
+        stream.write_all(&output).await.unwrap();
+        stream
+    };
+    let (source, mut stream) = tokio::join!(open_source(&settings, String::new()).unwrap(), accept);
+    let mut source = source.unwrap();
+
+    time::pause();
+    let start = Instant::now();
+    assert!(source.receive().await.unwrap().is_empty());
+    assert!(source.partial_outage().is_some());
+    assert!(start.elapsed() < Duration::from_secs(16));
+
+    time::resume();
+    let mut output = Vec::new();
+    encode(Version::V5, &Packet::PingResp, &mut output);
+    stream.write_all(&output).await.unwrap();
+    assert!(source.receive().await.unwrap().is_empty());
+    assert!(source.partial_outage().is_none());
 }
