@@ -158,8 +158,8 @@ pub trait Source: Send {
         Box::pin(async {})
     }
 
-    /// Why some of the server's messages cannot be received, although the connection works. It
-    /// changes only in `receive`, which then returns.
+    /// Why some of the server's messages cannot be received, although the connection has not
+    /// failed. It changes only in `receive`, which then returns.
     fn partial_outage(&self) -> Option<&Unavailable> {
         None
     }

@@ -100,6 +100,7 @@ pub struct Connection {
     next_ping: Instant,
     /// Whether nothing has been received since the last PINGREQ.
     is_silent: bool,
+    received_bytes: u64,
 }
 
 impl Connection {
@@ -159,6 +160,7 @@ impl Connection {
             keep_alive: Duration::from_secs(connect.keep_alive_s.max(1).into()),
             next_ping: Instant::now() + CONNECT_TIMEOUT,
             is_silent: false,
+            received_bytes: 0,
         };
         connect.maximum_packet_size = NonZeroU32::new(MAX_PACKET_BYTES as u32);
         connection.queue(&Packet::Connect(connect));
@@ -195,6 +197,11 @@ impl Connection {
     /// The request that the server has last accepted. Each [`next`](Self::next) sets at most one.
     pub const fn take_accepted(&mut self) -> Option<PacketId> {
         self.accepted.take()
+    }
+
+    /// Also counts those of a packet that is still incomplete.
+    pub const fn received_bytes(&self) -> u64 {
+        self.received_bytes
     }
 
     /// Whether all output is written, and all flows are complete.
@@ -269,6 +276,11 @@ impl Connection {
         Ok(())
     }
 
+    /// Sends an extra PINGREQ, which has no timeout.
+    pub fn ping(&mut self) {
+        self.queue(&Packet::PingReq);
+    }
+
     pub fn acknowledge(&mut self, message: &Message) {
         let Some(id) = message.packet_id else {
             return;
@@ -303,7 +315,10 @@ impl Connection {
                 }
                 result = self.reader.read_buf(&mut self.input), if may_read => match result {
                     Ok(0) => return Err(lost("closed by the server", was_accepted)),
-                    Ok(_) => self.is_silent = false,
+                    Ok(count) => {
+                        self.is_silent = false;
+                        self.received_bytes += count as u64;
+                    }
                     Err(error) => return Err(lost(error, was_accepted)),
                 },
                 () = sleep_until(deadline) => {}

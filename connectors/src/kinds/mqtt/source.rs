@@ -1,6 +1,7 @@
 //! The MQTT source.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -11,6 +12,7 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::reserved::object_topic;
 use quorate_mqtt::codec::{UserProperties, parse_properties, write_properties};
 use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     Bridge, CLIENT_ID, MAX_SOURCE_BATCH, SESSION_EXPIRY, history_of, replace_prefix,
@@ -23,6 +25,11 @@ use crate::settings::{InvalidSetting, Settings};
 use crate::sockets::SocketPermit;
 
 const MAX_SOURCE_BATCH_BYTES: usize = 1 << 20;
+/// A source pings a broker that has sent nothing for this long.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// It then shows as failing after this time, which lets it move to another node. Only the
+/// keep-alive ends the connection, because the link may just be slow.
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct MqttSource<'a> {
     bridge: Bridge<'a>,
@@ -36,6 +43,8 @@ struct MqttSource<'a> {
     batch_bytes: usize,
     /// The filters that the session is known to have. They are the source's position.
     subscribed: Vec<String>,
+    /// Set while the broker does not respond.
+    outage: Option<Unavailable>,
     _permit: SocketPermit,
 }
 
@@ -75,6 +84,7 @@ pub(super) fn open_source(settings: &Settings, position: String) -> OpenedSource
             unacknowledged: VecDeque::new(),
             batch_bytes: 0,
             subscribed,
+            outage: None,
             _permit: permit,
         };
         // A resumed session can send messages ahead of the SUBACKs.
@@ -135,6 +145,38 @@ impl MqttSource<'_> {
             self.subscribed = topics.iter().map(ToString::to_string).collect();
         }
         Ok(())
+    }
+
+    /// Returns once there is a message, or `outage` has changed.
+    async fn wait_for_message(&mut self) -> Result<(), Unavailable> {
+        while self.unacknowledged.is_empty() {
+            let mut is_responsive = self.hears_within(PING_INTERVAL).await?;
+            if !is_responsive {
+                self.connection()?.ping();
+                is_responsive = self.hears_within(PING_TIMEOUT).await?;
+            }
+            let outage = (!is_responsive).then(|| Unavailable::new("the broker does not respond"));
+            if outage != self.outage {
+                self.outage = outage;
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Polls until the broker has sent anything. Returns false if that takes longer than `limit`.
+    async fn hears_within(&mut self, limit: Duration) -> Result<bool, Unavailable> {
+        let deadline = Instant::now() + limit;
+        let before = self.connection()?.received_bytes();
+        while self.unacknowledged.is_empty() && self.connection()?.received_bytes() == before {
+            let polled = timeout_at(deadline, self.poll()).await;
+            let Ok(result) = polled else {
+                // A large message may be arriving.
+                return Ok(self.connection()?.received_bytes() > before);
+            };
+            result?;
+        }
+        Ok(true)
     }
 
     /// What identifies the message in another Quorate cluster, if anything does.
@@ -198,9 +240,7 @@ impl MqttSource<'_> {
 impl Source for MqttSource<'_> {
     fn receive(&mut self) -> Attempt<'_, Vec<Incoming>> {
         Box::pin(async move {
-            while self.unacknowledged.is_empty() {
-                self.poll().await?;
-            }
+            self.wait_for_message().await?;
             while !self.is_batch_full()
                 && let Some(result) = self.poll().now_or_never()
             {
@@ -229,6 +269,10 @@ impl Source for MqttSource<'_> {
                 connection.keep_alive().await;
             }
         })
+    }
+
+    fn partial_outage(&self) -> Option<&Unavailable> {
+        self.outage.as_ref()
     }
 
     fn position(&self) -> String {
