@@ -244,7 +244,7 @@ fn end_members(tx: &mut Transaction<'_>, plan: &Rebuild) {
                 tx.emit(Change::MemberSet(member));
             }
             RebuildKind::Recover { .. } | RebuildKind::Restore { .. } => {
-                membership::forget(tx, &member)
+                membership::forget(tx, &member);
             }
         }
     }
