@@ -317,11 +317,14 @@ fn require_no_exposure(
     let policy = local_policy(node)?;
     let mut tenants = policy.tenants().iter();
     let has_open_tenant = tenants.any(|tenant| !policy.settings_of(tenant.id).has_had_users);
-    let may_open = match after.get("auth.allow_anonymous").map(String::as_str) {
+    // The value may be in quotes or in upper case, or be `auto`.
+    let setting = after.get("auth.allow_anonymous");
+    let setting = setting.map(|value| value.trim_matches(['"', '\'']).to_ascii_lowercase());
+    let may_open = match setting.as_deref() {
         Some("false") => false,
         // That does not speak for the other tenants.
-        Some(_) => has_open_tenant,
-        None => has_open_tenant || !policy.settings().has_had_users,
+        Some("true") => has_open_tenant,
+        _ => has_open_tenant || !policy.settings().has_had_users,
     };
     if !may_open {
         return Ok(());
@@ -330,7 +333,7 @@ fn require_no_exposure(
         "{key}: {} did not respond, and might then accept anonymous clients; nothing was changed",
         member.name
     );
-    let hint = "start or remove that node, or first set auth.allow_anonymous for the cluster";
+    let hint = "start or remove that node, or first set auth.allow_anonymous to false for the cluster";
     Err(Problem::usage(error).with_hint(hint))
 }
 

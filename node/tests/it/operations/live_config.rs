@@ -184,6 +184,9 @@ fn authenticator_is_not_removed_behind_the_back_of_a_stopped_node() {
 
     let unset = core.cli("config unset auth.jwt");
     assert!(unset.expect_failure(64).contains("anonymous clients"));
+    core.cli("config set auth.allow_anonymous auto")
+        .expect_success();
+    core.cli("config unset auth.jwt").expect_failure(64);
     core.cli("config set auth.allow_anonymous false")
         .expect_success();
     core.cli("config unset auth.jwt").expect_success();
