@@ -16,6 +16,8 @@ use crate::admin::access::check_plain;
 const MAX_KEY_BYTES: usize = 1024;
 const HASH_SEPARATOR: char = '~';
 const HASH_BYTES: usize = 16;
+/// Each fetch may scan a whole table, and clients decide how many keys share a prefix.
+const MAX_SEARCH_FETCHES: u32 = 20;
 
 pub(super) struct Page<T> {
     pub(super) rows: Vec<T>,
@@ -55,7 +57,7 @@ where
         return Ok(cursor.to_owned());
     };
     let mut from = prefix.to_owned();
-    loop {
+    for _ in 0..MAX_SEARCH_FETCHES {
         let (rows, _) = fetch(from.clone(), PageRequest::DEFAULT_LIMIT).await?;
         let mut keys: Vec<String> = rows.iter().map(key).collect();
         if let Some(found) = keys.iter().find(|key| to_cursor(key) == cursor) {
@@ -66,6 +68,10 @@ where
             _ => return Ok(prefix.to_owned()),
         }
     }
+    // Starting at the prefix would send a caller that follows `next` around in a circle.
+    let error =
+        format!("too many rows have the same first {MAX_KEY_BYTES} bytes to find this page");
+    Err(Problem::usage(error).with_hint("narrow the list with a search, or start after those rows"))
 }
 
 fn to_cursor(key: &str) -> String {
