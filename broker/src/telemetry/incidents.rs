@@ -287,14 +287,17 @@ impl SessionIncidents {
 pub struct ForwardIncidents(Mutex<Incidents<TenantId, NodeId>>);
 
 impl ForwardIncidents {
+    /// Skips the drop if the lock is taken: on a congested link, all reactors get here for every
+    /// message, and must not wait for each other. The metric has the exact count.
     #[cold]
     pub(crate) fn record(&self, destination: NodeId, topic: &str) {
+        let Some(mut incidents) = self.0.try_lock() else {
+            return;
+        };
         let key = (TenantId::of(topic), destination);
         let source = (IpAddr::V6(Ipv6Addr::UNSPECIFIED), None);
         let occurrence = Occurrence::once(topic, "");
-        self.0
-            .lock()
-            .record(key, source, occurrence, Instant::now());
+        incidents.record(key, source, occurrence, Instant::now());
     }
 
     /// By destination. The incidents have no meaningful address.
