@@ -333,7 +333,8 @@ fn require_no_exposure(
         "{key}: {} did not respond, and might then accept anonymous clients; nothing was changed",
         member.name
     );
-    let hint = "start or remove that node, or first set auth.allow_anonymous to false for the cluster";
+    let hint =
+        "start or remove that node, or first set auth.allow_anonymous to false for the cluster";
     Err(Problem::usage(error).with_hint(hint))
 }
 
