@@ -62,7 +62,8 @@ impl Rechecks {
         if let Some(watched) = state.advance() {
             return Some(watched);
         }
-        if state.round_started.is_some_and(|at| now < at + interval) {
+        let round_age = state.round_started.map(|at| now.duration_since(at));
+        if round_age.is_some_and(|age| age < interval) {
             return None;
         }
         state.round_started = Some(now);
