@@ -52,7 +52,8 @@ impl<'a> StoredRights<'a> {
     }
 
     /// Whether these are the rights of the session's latest login, although they ignore its token
-    /// and its address.
+    /// and its address. A login from before cluster version 4 has no fingerprint, and is taken to
+    /// have had no grant.
     pub(in crate::admin) fn are_those_of(&self, login: LoginRights) -> bool {
         self.policy.login_fingerprint(self.client()) == login.fingerprint
     }
