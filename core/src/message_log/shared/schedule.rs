@@ -128,7 +128,8 @@ pub(super) struct Schedule {
     by_publisher: BTreeSet<(u64, Offset)>,
     /// The outcomes that have not been committed.
     failed: BTreeMap<Offset, Pending>,
-    acked: BTreeSet<Offset>,
+    /// With the key of the publisher, if the message was loaded.
+    acked: BTreeMap<Offset, Option<u64>>,
     /// The attempts under the previous leader whose messages have yet to be loaded.
     unscanned_failures: BTreeMap<Offset, FailedAttempt>,
     /// The offset after the last message that has had an outcome.
@@ -163,7 +164,7 @@ impl Schedule {
             by_publisher: BTreeSet::new(),
             failed: BTreeMap::new(),
             unscanned_failures: BTreeMap::new(),
-            acked: BTreeSet::new(),
+            acked: BTreeMap::new(),
             settled_end: Offset::default(),
             now: Timestamp::default(),
             pending_count: 0,
@@ -230,7 +231,7 @@ impl Schedule {
     /// Whether a refill may yet load the message, unless it is loaded.
     pub(super) fn may_be_deferred(&self, offset: Offset) -> bool {
         let first = self.publishers.first_deferred();
-        first.is_some_and(|first| first <= offset) && !self.acked.contains(&offset)
+        first.is_some_and(|first| first <= offset) && !self.acked.contains_key(&offset)
     }
 
     /// `None` unless the publisher is light.
@@ -353,7 +354,7 @@ impl Schedule {
             return Rescanned::Skipped;
         }
         // A consumer may have got the message from the previous leader.
-        if self.acked.contains(&offset) || self.is_passed(tables, offset) {
+        if self.acked.contains_key(&offset) || self.is_passed(tables, offset) {
             return Rescanned::Skipped;
         }
         match refill.kind {
@@ -438,14 +439,24 @@ impl Schedule {
         if !is_complete || self.publishers.len() > MAX_WAITING_PUBLISHERS {
             return None;
         }
-        Some(self.publishers.keys().collect())
+        let mut keys: BTreeSet<u64> = self.publishers.keys().collect();
+        // Until an ack is committed, the next leader may deliver its message again. That must not
+        // follow the publisher's messages in a later partition.
+        for key in self.acked.values() {
+            keys.insert((*key)?);
+            if keys.len() > MAX_WAITING_PUBLISHERS {
+                return None;
+            }
+        }
+        Some(keys.into_iter().collect())
     }
 
     /// A late ack counts too, even for a dead letter. Returns a message that may have become ready.
     pub(super) fn on_acked(&mut self, offset: Offset) -> Option<Offset> {
         self.settled_end = self.settled_end.max(offset.next());
         self.failed.remove(&offset);
-        self.acked.insert(offset);
+        let key = self.get(offset).map(|row| row.key);
+        self.acked.entry(offset).or_insert(key);
         self.unload(offset)
     }
 
@@ -496,7 +507,7 @@ impl Schedule {
         let has_gaps = tables.gap_count(id) > 0;
         // The cursor or a gap stands for the acks of the messages that are not pending.
         let mut acked = Vec::new();
-        self.acked.retain(|offset| {
+        self.acked.retain(|offset, _| {
             let is_passed = *offset < stored || has_gaps && tables.next_held(id, *offset) > *offset;
             let is_pending = is_passed && tables.pending(id, *offset).is_some();
             if is_pending {
@@ -539,6 +550,7 @@ impl Schedule {
         let mut settled: Vec<Offset> = self
             .acked
             .range(ahead)
+            .map(|(offset, _)| offset)
             .chain(failed.keys())
             .copied()
             .collect();
@@ -597,7 +609,7 @@ impl Schedule {
         let id = self.id;
         let now = self.now;
         let has_outcome =
-            |offset: &Offset| self.failed.contains_key(offset) || self.acked.contains(offset);
+            |offset: &Offset| self.failed.contains_key(offset) || self.acked.contains_key(offset);
         let is_new = |offset: &Offset| !self.loaded.contains_key(offset) && !has_outcome(offset);
         let new: Vec<Offset> = if self.policy.is_ordered {
             let all = tables.retriable_from(id, Offset::default());
