@@ -793,6 +793,10 @@ impl QueueHandler<'_> {
         let now = self.turn.now();
         let is_fenced = self.turn.is_fenced();
         let is_slow = queue.acks_since_review == 0;
+        // This comes first: the messages returned below need their pause to reach another reactor.
+        if !is_slow {
+            queue.partitions.end_pauses(&mut state.consumers);
+        }
         let max_wait_ms = |buffered: &Buffered| {
             if is_fenced {
                 // Its messages would be stale by the time that this node may send them.
@@ -889,9 +893,6 @@ impl QueueHandler<'_> {
         let acks = mem::take(&mut queue.acks_since_review);
         let read_ahead = if acks >= MIN_READ_AHEAD { acks } else { 0 };
         let capacity = tally.capacity + read_ahead;
-        if acks > 0 {
-            queue.partitions.end_pauses(&mut state.consumers);
-        }
         queue
             .partitions
             .set_capacity(capacity, tally.succeeding, &mut state.consumers);
