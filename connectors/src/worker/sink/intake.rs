@@ -133,12 +133,22 @@ impl<'a> Intake<'a> {
         self.reader.settings.editions().any(has_use)
     }
 
+    /// False for the other topics of a stream.
+    fn is_selected(&self, stored: &FetchedMessage<'_>) -> bool {
+        let settings = self.reader.settings;
+        let edition = settings.edition_of(stored, false);
+        settings.edition(edition).selects(stored.topic)
+    }
+
     pub(super) async fn on_swept(&mut self, read: &SinkBatch, scheduler: &mut Scheduler) {
         let evaluator = self.evaluator();
         let screens = self.sweep_screens();
         let count = read.batch.count();
         for (index, stored) in read.batch.messages().enumerate() {
             self.reader.effort.proceed().await;
+            if !screens && !self.is_selected(&stored) {
+                continue;
+            }
             let lane = self.lane(&stored);
             let standing = if scheduler.is_proven(lane) {
                 Standing::Proven
@@ -242,7 +252,10 @@ impl<'a> Intake<'a> {
             if window.is_deferred(lane) {
                 window.pass_over(lane, stored.offset);
                 self.settle_if_excluded(&evaluator, &stored);
-            } else if !window.has_overtaken(lane, stored.offset) {
+            } else if window.has_overtaken(lane, stored.offset) {
+                // The sweep may have left the other topics of a stream.
+                self.settle_if_excluded(&evaluator, &stored);
+            } else {
                 self.load(&evaluator, &stored, lane, HeldAs::AfterCursor, window);
             }
         }
