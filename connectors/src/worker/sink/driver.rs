@@ -77,7 +77,7 @@ enum Audit {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Retries {
     None,
-    /// The scan waits until they are read, because they precede its messages.
+    /// The scan and the sweep wait until they are read, because they precede their messages.
     Discovered,
     ListedAt(Instant),
 }
@@ -407,6 +407,9 @@ impl<'a> Driver<'a> {
         match output {
             Output::Nothing => {}
             Output::Scanned(read, started) => self.on_scanned(&read, started).await,
+            Output::Swept(read) if read.has_retries && self.retries == Retries::None => {
+                self.retries = Retries::Discovered;
+            }
             Output::Swept(read) => self.intake.on_swept(&read, &mut self.scheduler).await,
             Output::Refilled(refill, read) => {
                 self.intake.on_refilled(refill, &read, window).await;
