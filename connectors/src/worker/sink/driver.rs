@@ -409,6 +409,7 @@ impl<'a> Driver<'a> {
             Output::Scanned(read, started) => self.on_scanned(&read, started).await,
             Output::Swept(read) if read.has_retries && self.retries == Retries::None => {
                 self.retries = Retries::Discovered;
+                self.pause(Job::Scan, POLL_INTERVAL);
             }
             Output::Swept(read) => self.intake.on_swept(&read, &mut self.scheduler).await,
             Output::Refilled(refill, read) => {
