@@ -11,8 +11,9 @@ use quorate_mqtt::time::MonotonicTime;
 
 use crate::util::ids::SessionKey;
 
-/// Stands for a set of subscribers. One session cannot take over the topics of others by
-/// subscribing to them too: those then have another audience than the ones that it gets alone.
+/// Approximates a set of subscribers by its lowest and highest key. One session cannot take over
+/// the topics of others by subscribing to them too: those then have another audience than the ones
+/// that it gets alone. Two sessions can, for the subscribers whose keys lie between theirs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Audience {
     lowest: SessionKey,
