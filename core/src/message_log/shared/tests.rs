@@ -617,6 +617,29 @@ fn oversized_message_waits_for_a_hung_node_only_until_it_is_overdue() {
 }
 
 #[test]
+fn oversized_messages_that_wait_are_bounded() {
+    let mut fixture = Fixture::new();
+    fixture.register(1, UNLIMITED);
+    fixture.register(2, 0);
+    fixture.append("t", MAX_QUEUED);
+    let refused = fixture.receive_offsets(1).into_iter();
+    let refusals = GroupReport {
+        failed: refused
+            .flat_map(|offset| too_large(offset).failed)
+            .collect(),
+        ..progress(GROUP, UNLIMITED, &[], &[])
+    };
+    fixture.report(1, vec![refusals]);
+    fixture.append("t", 1);
+    assert!(fixture.receive(1).is_empty());
+
+    fixture.report(1, vec![progress(GROUP, 0, &[], &[])]);
+    fixture.report(2, vec![progress(GROUP, UNLIMITED, &[], &[])]);
+    let received = fixture.receive_offsets(2);
+    assert!(received.into_iter().eq(0..=MAX_QUEUED as u64));
+}
+
+#[test]
 fn keyed_message_waits_for_its_node_while_that_has_members() {
     let mut fixture = Fixture::new();
     fixture.placement = Placement::Keyed(Affinity::Topic);
