@@ -535,11 +535,13 @@ impl GroupDeliveryState {
                 preference,
             };
             // A message stays queued only while its node has no room, so a keyed message that
-            // passes the queue overtakes none with the same key. An oversized message stays queued
-            // although some consumers have room.
-            let may_pass = self.queue.is_empty()
-                || matches!(preference, Preference::Key(_))
-                || self.has_oversized();
+            // passes the queue overtakes none with the same key.
+            let may_pass = if self.has_oversized() {
+                // Those stay queued although some consumers have room. This one may join them.
+                self.queue.len() < MAX_QUEUED
+            } else {
+                self.queue.is_empty() || matches!(preference, Preference::Key(_))
+            };
             let is_assigned =
                 may_pass && !self.progress.is_full() && self.assign(offset, ready, consumers);
             if !is_assigned {
