@@ -1003,13 +1003,13 @@ impl ClaimHandler<'_> {
         }
     }
 
-    /// Whether a local session with this client ID belongs to a different user.
     /// False if the connection's client ID has a session here that belongs to another user.
     pub(crate) fn may_take_over(&self, key: ConnectionKey) -> bool {
         let pending = self.connections.pending_connect(key);
         pending.is_some_and(|pending| !self.belongs_to_other_user(pending))
     }
 
+    /// Whether a local session with this client ID belongs to a different user.
     fn belongs_to_other_user(&self, pending: &PendingConnect) -> bool {
         let local_session = self.sessions.find(&pending.params.client_id);
         local_session.is_some_and(|session| {
