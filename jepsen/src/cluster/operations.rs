@@ -102,10 +102,8 @@ impl Cluster {
     /// Restores the backup on the first core, and starts all nodes.
     pub(crate) async fn restore(&mut self) -> anyhow::Result<()> {
         let file = self.backup_file();
-        let [backup, restore, connectors] =
-            ["backup", "restore", "--connectors=run"].map(OsStr::new);
         self.first_core()
-            .run([backup, restore, connectors, file.as_os_str()])
+            .run(["backup".as_ref(), "restore".as_ref(), file.as_os_str()])
             .await?;
         std::fs::remove_file(file)?;
         self.members()

@@ -179,8 +179,8 @@ function backupCommands() {
     'and sources while the cluster runs, and verifies the file. `--recipient KEY` encrypts it, ' +
     'and `--from DIR` reads stopped cores. Once the file is safe, run `quorate backup record`.';
   const restore =
-    'Run `quorate backup restore FILE --connectors run` on one empty core. It forms a new ' +
-    'cluster. In a trial, pass `--connectors pause` instead.';
+    'Run `quorate backup restore FILE` on one empty core. It forms a new cluster. ' +
+    'For a trial, add `--pause-connectors`.';
   const recover =
     'If half or more of the cores are lost for good, run `quorate cluster recover` on one that ' +
     'is left. The latest writes may be lost; `--dry-run` shows which.';

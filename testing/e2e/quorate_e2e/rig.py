@@ -88,7 +88,7 @@ def single_node(binary, overrides, backup=None):
     with local_cluster(binary, 1, 0, overrides) as cluster:
         [node] = cluster.nodes
         if backup:
-            node.cli("backup", "restore", backup, "--connectors=run")
+            node.cli("backup", "restore", backup)
         cluster.start()
         yield node
         assert not cluster.count_log_lines("panicked"), "the node has logged a panic"

@@ -28,7 +28,7 @@ RULE = 'SELECT payload.id AS id, payload.n AS n, payload.bad AS bad FROM "plant/
 def three_nodes(binary, backup=None):
     with local_cluster(binary, 3, 0, cores_serve_mqtt=True) as cluster:
         if backup:
-            cluster.nodes[0].cli("backup", "restore", backup, "--connectors=run")
+            cluster.nodes[0].cli("backup", "restore", backup)
             cluster.start(cluster.nodes[:1])
             cluster.start(cluster.nodes[1:])
         else:

@@ -795,7 +795,7 @@ def test_tenants_survive_backup_and_restore(binary, cleanup, rejecting_url, tmp_
     node.cli("backup", "create", backup)
     node.stop()
     node.directory.rename(node.directory.with_suffix(".old"))
-    node.cli("backup", "restore", backup, "--connectors=run")
+    node.cli("backup", "restore", backup)
     node.cluster.start()
 
     for tenant, expected in zip(tenants, before):

@@ -10,11 +10,11 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use quorate_admin::api::BackupStatus;
+use quorate_model::state::RestoredConnectors;
 
 use self::create::CreateArgs;
 use self::encryption::Identities;
 pub(super) use self::info::describe_data;
-use self::restore::Connectors;
 use super::global::GlobalArgs;
 use crate::process::block_on;
 use crate::terminal::{Failure, Output, one_line};
@@ -41,9 +41,9 @@ pub(super) enum BackupCommand {
         /// File with the age private key of an encrypted backup
         #[arg(long, short, value_name = "FILE")]
         identity: Option<PathBuf>,
-        /// Whether the sinks and sources run; required if the backup has any that are not paused
-        #[arg(long, value_name = "MODE")]
-        connectors: Option<Connectors>,
+        /// Pause all sinks and sources, so that a trial leaves the original's servers alone
+        #[arg(long)]
+        pause_connectors: bool,
         /// Do not ask for confirmation if the backup is partial
         #[arg(long, short)]
         yes: bool,
@@ -84,12 +84,17 @@ pub(super) fn run(
         BackupCommand::Restore {
             file,
             identity,
-            connectors,
+            pause_connectors,
             yes,
             json,
         } => {
             let keys = Identities::load(identity.as_deref())?;
             let dir = global.data_dir();
+            let connectors = if pause_connectors {
+                RestoredConnectors::Paused
+            } else {
+                RestoredConnectors::Unchanged
+            };
             let info = restore::restore(&file, &keys, &dir, yes, connectors, output)?;
             info.print(&format!("restored to {}", dir.display()), json, output)?;
             output.hint(

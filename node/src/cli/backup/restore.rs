@@ -6,7 +6,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use clap::ValueEnum;
 use quorate_admin::api::{Code, Problem};
 use quorate_conf::NodeConfig;
 use quorate_core::{BackupError, SystemClock, TimeSource};
@@ -22,14 +21,6 @@ use crate::platform::OsPlatform;
 use crate::terminal::{Failure, Output};
 
 const READ_BUFFER_BYTES: usize = 1 << 20;
-
-#[derive(Debug, Clone, Copy, ValueEnum)]
-pub(in crate::cli) enum Connectors {
-    /// This cluster replaces the original, which has stopped
-    Run,
-    /// This is a trial, which must not use the original's servers
-    Pause,
-}
 
 pub(super) fn open(path: &Path) -> Result<File, Problem> {
     let file = if path == Path::new("-") {
@@ -64,7 +55,7 @@ pub(super) fn restore(
     keys: &Identities,
     dir: &Path,
     yes: bool,
-    connectors: Option<Connectors>,
+    connectors: RestoredConnectors,
     output: &Output,
 ) -> Result<BackupInfo, Failure> {
     let file = open(path)?;
@@ -76,7 +67,12 @@ pub(super) fn restore(
     };
     rewind()?;
     let info = verify(path, &file, keys, output)?;
-    let connectors = decide(connectors, info.has_running_connectors)?;
+    if info.has_running_connectors && connectors == RestoredConnectors::Unchanged {
+        output.warning(
+            "once a core starts, the sinks and sources use the original cluster's servers; \
+             for a trial, restore with --pause-connectors",
+        );
+    }
     if info.is_partial && !yes {
         ask("Restore a partial backup?")?;
     }
@@ -114,21 +110,6 @@ pub(super) fn restore(
         )
     })?;
     Ok(info)
-}
-
-/// Neither choice is a safe default. Running connectors take the messages of an original that is
-/// still in use, and paused sinks drop theirs once they are full.
-fn decide(choice: Option<Connectors>, has_running: bool) -> Result<RestoredConnectors, Problem> {
-    match choice {
-        Some(Connectors::Pause) => Ok(RestoredConnectors::Paused),
-        None if has_running => {
-            let error = "the backup's sinks and sources would use the original cluster's servers";
-            let hint = "pass --connectors run if this cluster replaces the original, or \
-                        --connectors pause for a trial";
-            Err(Problem::usage(error).with_hint(hint))
-        }
-        Some(Connectors::Run) | None => Ok(RestoredConnectors::Unchanged),
-    }
 }
 
 fn to_problem(path: &Path, error: &BackupError) -> Problem {

@@ -6,7 +6,7 @@ import pytest
 
 from quorate_e2e import mqtt
 from quorate_e2e.cluster import local_cluster
-from quorate_e2e.connectors import Connector, execute
+from quorate_e2e.connectors import Connector
 from quorate_e2e.servers import Postgres
 
 EVENTS = "$events/client/+"
@@ -117,10 +117,7 @@ def test_trial_restore_leaves_the_table_of_the_original_alone(rig, postgres, tmp
     rig.node.cli("backup", "create", backup)
     with local_cluster(rig.node.binary, 1, 0, rig.node.cluster.overrides) as trial:
         [node] = trial.nodes
-        refused = execute(node, "backup", "restore", backup)
-        assert refused.returncode == 64 and "--connectors" in refused.stderr
-        assert not node.directory.exists()
-        node.cli("backup", "restore", backup, "--connectors=pause")
+        node.cli("backup", "restore", backup, "--pause-connectors")
         trial.start()
         connect(rig, "tester", node)
         Connector(node, "sink", sink.name).wait_for_worker(state="paused", delivered=0)
