@@ -638,13 +638,12 @@ impl ShardClient {
         let mut awaited = Vec::new();
         let mut attempts = FutureSet::default();
         let mut refusal = None;
-        loop {
+        while !in_first_attempt.is_empty() {
             if let Some(core) = untried.next() {
                 awaited.push(core);
                 attempts.push(attempt(core).map(move |result| (core, result)));
             }
-            let may_hedge = untried.len() > 0 || !in_first_attempt.is_empty();
-            let finished = match hedge.filter(|_| may_hedge) {
+            let finished = match hedge {
                 Some(delay) => tokio::time::timeout(delay, attempts.next()).await,
                 None => Ok(attempts.next().await),
             };
@@ -657,8 +656,7 @@ impl ShardClient {
                 continue;
             };
             let Some((core, result)) = finished else {
-                let no_replica = || LogError::unavailable("no core stores the shard yet");
-                return Err(refusal.unwrap_or_else(no_replica));
+                break;
             };
             let mut routes = self.routes.lock();
             let now = Instant::now();
@@ -698,6 +696,7 @@ impl ShardClient {
             awaited.retain(|other| *other != core);
             in_first_attempt.retain(|other| *other != core);
         }
+        Err(refusal.unwrap_or_else(|| LogError::unavailable("no core stores the shard yet")))
     }
 }
 
