@@ -17,7 +17,7 @@ use crate::cluster::{
     Lease, LivePolicy, LogClient, PeerContext, Peers, PendingRetained, Proposer, RecentRoutes,
 };
 use crate::config::{BrokerConfig, LiveLimits};
-use crate::internode::control_plane::{CertificateClock, ControlPlane};
+use crate::internode::control_plane::ControlPlane;
 use crate::internode::proposals::Proposals;
 use crate::state::connection::{NodeContention, Occupancy, PartialPacketTotals};
 use crate::state::listeners::Listeners;
@@ -192,8 +192,8 @@ impl Shared {
         &self,
         config: &quorate_conf::Listener,
     ) -> Result<Listener, ListenerError> {
-        let clock = CertificateClock(Arc::clone(&self.control));
-        Listener::with_clock(config.clone(), Arc::new(clock))
+        let control = Arc::clone(&self.control);
+        Listener::with_clock(config.clone(), move || control.time_of_day())
     }
 
     /// Converts an expiry to cluster time, so that it can be stored.

@@ -1,16 +1,20 @@
 //! The state of one MQTT listener that all broker threads share: its configuration, TLS
 //! certificates and connection count.
 
+use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use parking_lot::RwLock;
 use quorate_conf::ListenerKind;
+use quorate_model::ids::Timestamp;
 use quorate_mqtt::time::MonotonicTime;
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
+use rustls_pki_types::UnixTime;
 use thiserror::Error;
 
 use crate::addresses::AddressCounts;
@@ -57,13 +61,36 @@ impl ListenerError {
     }
 }
 
+struct Clock<F>(F);
+
+impl<F: Fn() -> Timestamp + Send + Sync> TimeProvider for Clock<F> {
+    fn current_time(&self) -> Option<UnixTime> {
+        let since_epoch = Duration::from_millis((self.0)().get());
+        Some(UnixTime::since_unix_epoch(since_epoch))
+    }
+}
+
+impl<F> fmt::Debug for Clock<F> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Clock")
+    }
+}
+
 impl Listener {
     /// Checks certificates by this machine's clock.
     pub fn new(config: quorate_conf::Listener) -> Result<Self, ListenerError> {
-        Self::with_clock(config, Arc::new(DefaultTimeProvider))
+        Self::load(config, Arc::new(DefaultTimeProvider))
     }
 
+    /// Checks certificates by `time_of_day`.
     pub fn with_clock(
+        config: quorate_conf::Listener,
+        time_of_day: impl Fn() -> Timestamp + Send + Sync + 'static,
+    ) -> Result<Self, ListenerError> {
+        Self::load(config, Arc::new(Clock(time_of_day)))
+    }
+
+    fn load(
         config: quorate_conf::Listener,
         clock: Arc<dyn TimeProvider>,
     ) -> Result<Self, ListenerError> {

@@ -1,6 +1,5 @@
 //! The broker's interface to the cluster: proposing commands and reading the replicated state.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +7,6 @@ use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
-use rustls::pki_types::UnixTime;
-use rustls::time_provider::TimeProvider;
 use thiserror::Error;
 
 use super::log_driver::LogDriver;
@@ -48,22 +45,6 @@ pub trait ControlPlane: Send + Sync + 'static {
 
     /// The driver for this cluster's message log. The broker takes it once, when it starts.
     fn log_driver(self: Arc<Self>) -> Arc<dyn LogDriver>;
-}
-
-/// Gives TLS handshakes the cluster's time of day.
-pub(crate) struct CertificateClock(pub(crate) Arc<dyn ControlPlane>);
-
-impl TimeProvider for CertificateClock {
-    fn current_time(&self) -> Option<UnixTime> {
-        let since_epoch = Duration::from_millis(self.0.time_of_day().get());
-        Some(UnixTime::since_unix_epoch(since_epoch))
-    }
-}
-
-impl fmt::Debug for CertificateClock {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("CertificateClock")
-    }
 }
 
 /// Receives the outcome of a proposal.

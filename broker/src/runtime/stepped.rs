@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mio::{Events, Token};
-use quorate_listener::{ClientNames, Listener, MemoryStream, Socket};
+use quorate_listener::{ClientNames, MemoryStream, Socket};
 use quorate_model::ids::Timestamp;
 use tokio::sync::oneshot;
 

@@ -31,6 +31,7 @@ use quorate_mqtt::codec::UserProperties;
 use quorate_mqtt::packet::{CLUSTER_PROPERTY, Packet, VERSION_PROPERTY};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{ConnectParams, DisconnectReason, Session};
+use quorate_mqtt::time::MonotonicTime;
 
 use super::refusal::Applicant;
 use super::waiting::WaitingConnections;
