@@ -7,7 +7,7 @@ import subprocess
 import pysparkplug as sp
 import pytest
 
-from quorate_e2e.cluster import local_cluster
+from quorate_e2e.cluster import local_cluster, wait_until
 from quorate_e2e.connectors import CommandFailed, Connector, execute
 from quorate_e2e.rig import Rig, payloads, stream_messages
 from quorate_e2e.servers import InfluxDb, Mosquitto, Postgres
@@ -400,6 +400,8 @@ def test_certificates_are_the_latest_births_and_cannot_be_forged(rig):
 
 def test_flood_of_births_leaves_room_for_the_certificates_of_other_clients(rig):
     rig = Rig(rig.other_node(overrides=["quotas.max_retained_bytes=400KB"]), rig.cleanup)
+    limit = 'quorate_quota_limit{quota="retained_bytes"}'
+    wait_until("the quota is in force", lambda: rig.node.metric(limit) < 500_000, 30)
     sink = Connector(rig.node, "sink", "certificates")
     sink.run("create", sparkplug_certificates=True)
     birth = bytes(20_000)
