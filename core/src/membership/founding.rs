@@ -21,7 +21,9 @@ use crate::local::context::{NodeContext, NodeSettings};
 use crate::local::error::NodeError;
 use crate::local::identity::{Candidacy, Founding, MemberStage, Membership, MembershipState};
 use crate::local::identity_store::IdentityStore;
+use crate::message_log::retention::{disk_space, limits};
 use crate::raft::membership::FormError;
+use crate::sessions::quotas;
 use crate::state::core::Core;
 
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -121,6 +123,12 @@ pub(crate) async fn run(
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
+    }
+    // The first entry cannot hold these, because they need the cluster version that it sets. No I/O
+    // precedes the budget's proposal, whereas a message needs open shards and a consumer.
+    if let Some(disk) = disk_space::initial_room(&core, &*context.platform) {
+        limits::fit_new_cluster(&core, disk).await;
+        quotas::check(&core).await;
     }
     let update = identity.update_membership(|membership| membership.stage = MemberStage::Member);
     match update.await {

@@ -19,7 +19,8 @@ pub(crate) async fn run(core: Core) {
     leader_task(core.replica(), CHECK_INTERVAL, |()| check(&core)).await;
 }
 
-async fn check(core: &Core) {
+/// Commits this core's quotas, unless they are in force.
+pub(crate) async fn check(core: &Core) {
     let changed = core.read_local(|state| {
         let is_current = core.config().has_current_limits(state.view());
         let memory = SmallestMemory::of(state.view().members());

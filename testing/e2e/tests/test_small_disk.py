@@ -39,7 +39,6 @@ def small_cluster(binary, cores, *overrides):
             node.directory /= "data"
         cluster.start()
         cluster.leader()
-        wait_until("the budgets fit the disks", lambda: cluster.count_log_lines("fitted the"))
         yield cluster
 
 

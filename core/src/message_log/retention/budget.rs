@@ -20,7 +20,7 @@ use crate::message_log::index::Expiry;
 use crate::raft::propose::proposer::ProposeError;
 use crate::state::core::Core;
 
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A message is kept this long beyond its Message Expiry Interval, because a broker's estimate of
 /// cluster time can be behind. Until then, it takes the space of messages that are still wanted.
 const MESSAGE_EXPIRY_GRACE_MS: u64 = 2_000;

@@ -117,6 +117,21 @@ pub(crate) fn usable_bytes(core: &Core, platform: &dyn Platform) -> Option<u64> 
     Disk::measure(core, platform).map(Disk::usable)
 }
 
+/// The room of a core that has stored nothing yet. It errs on the low side, by the ballast if that
+/// exists already. `None` if the disk has no known size, or is too full to be reported.
+pub(crate) fn initial_room(core: &Core, platform: &dyn Platform) -> Option<CoreDisk> {
+    let mut disk = Disk::measure(core, platform)?;
+    if disk.space.free < disk.reserve {
+        return None;
+    }
+    let usage = DiskUsage {
+        ballast: disk.full_ballast(DiskUsage::default()),
+        ..DiskUsage::default()
+    };
+    disk.space.free = disk.space.free.saturating_sub(usage.ballast);
+    Some(disk.room(usage))
+}
+
 pub(crate) async fn monitor(
     peers: Peers,
     platform: Arc<dyn Platform>,

@@ -10,6 +10,7 @@ use futures::future::try_join_all;
 use quorate_conf::SessionsConfig;
 use quorate_model::cluster::log_limits::{CoreDisk, DiskBudget, LogLimitsUpdate};
 use quorate_model::message_log::{LogLayout, ReplicaState};
+use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
 use tokio::time::Instant;
 
@@ -64,6 +65,37 @@ pub(crate) async fn confirm(core: &Core, config: &SessionsConfig) -> Result<(), 
         return Ok(());
     }
     budget::commit(core, LogLimitsUpdate::Sessions(limits)).await
+}
+
+/// Gives a cluster that `core` has just formed its first budget, from that core's `disk`.
+///
+/// This cannot be left to [`run`]. A flood would be unbounded until then, and the budget would have
+/// to make room for all that it has stored.
+pub(crate) async fn fit_new_cluster(core: &Core, disk: CoreDisk) {
+    let inputs = core.read_local(|state| {
+        let view = state.view();
+        let layout = view.log_layout().filter(|_| may_update(core, view))?;
+        let room = room(vec![disk])?;
+        Some(BudgetInputs::with_room(core, view, layout, room))
+    });
+    let Some(inputs) = inputs else {
+        return;
+    };
+    if inputs.current.is_some() || !core.config().trims_message_log {
+        return;
+    }
+    let budget = inputs.budget(0, 0);
+    let updates = [
+        LogLimitsUpdate::Disk(core.node(), disk),
+        LogLimitsUpdate::Budget(budget),
+    ];
+    let commands = updates.map(|update| Command::UpdateLogLimits(Box::new(update)));
+    let commit = core.propose_many(Vec::from(commands));
+    match tokio::time::timeout(budget::COMMIT_TIMEOUT, commit).await {
+        Ok(Ok(_)) => log_budget(budget, inputs.max_log_bytes),
+        Ok(Err(error)) => tracing::debug!(%error, "failed to set the disk budget; will retry"),
+        Err(_) => tracing::debug!("the disk budget was not committed in time"),
+    }
 }
 
 fn may_update(core: &Core, view: &ClusterView) -> bool {
@@ -156,13 +188,17 @@ async fn update_budget(log: &LogServer, health: &Health) -> Result<(), Retention
     let budget = inputs.budget(session_bytes, object_bytes);
     if !inputs.is_close_to_current(budget) {
         budget::commit(core, LogLimitsUpdate::Budget(budget)).await?;
-        tracing::info!(
-            session_bytes = budget.sessions.min(inputs.max_log_bytes),
-            object_bytes = budget.objects,
-            "fitted the message log's budgets to the disks"
-        );
+        log_budget(budget, inputs.max_log_bytes);
     }
     Ok(())
+}
+
+fn log_budget(budget: DiskBudget, max_log_bytes: u64) {
+    tracing::info!(
+        session_bytes = budget.sessions.min(max_log_bytes),
+        object_bytes = budget.objects,
+        "fitted the message log's budgets to the disks"
+    );
 }
 
 /// What the disks offer, and what is asked of them.
@@ -184,14 +220,18 @@ impl BudgetInputs {
             let replicas = shard.nodes(ReplicaState::is_assigned);
             room(replicas.filter_map(|node| limits.disk_of(node)).collect())
         });
+        Some(Self::with_room(core, view, layout, rooms.min()?))
+    }
+
+    fn with_room(core: &Core, view: &ClusterView, layout: &LogLayout, room: u64) -> Self {
         let overhead = u64::from(layout.shard_count()) * SHARD_OVERHEAD_BYTES;
         let declared = view.catalog().iter().map(|object| object.spec.max_bytes);
-        Some(Self {
-            total_bytes: rooms.min()?.saturating_sub(overhead) / 100 * BUDGETED_PERCENT,
+        Self {
+            total_bytes: room.saturating_sub(overhead) / 100 * BUDGETED_PERCENT,
             max_log_bytes: budget::limits(core.config(), view).log_bytes,
             declared_bytes: declared.fold(0, u64::saturating_add),
-            current: limits.budget,
-        })
+            current: view.log_limits().budget,
+        }
     }
 
     /// The budget for shards that take these sizes now.

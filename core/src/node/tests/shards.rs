@@ -16,11 +16,11 @@ use quorate_model::state::command::Request;
 use tokio::runtime::Handle;
 
 use super::support::*;
-use crate::DiskState;
 use crate::membership::reconciler;
 use crate::message_log::retention::backpressure;
 use crate::message_log::{EntryRange, Shard};
 use crate::metrics::Role;
+use crate::{DiskState, MemberStage};
 
 /// Two session shards, and two object shards.
 const SHARD_COUNT: usize = 4;
@@ -253,6 +253,25 @@ async fn low_disk_flag_is_set_and_cleared_with_hysteresis() {
         })
         .await;
     }
+    node.shutdown().await;
+}
+
+/// A later budget would have to make room for whatever a flood has stored by then.
+#[tokio::test(flavor = "multi_thread")]
+async fn new_cluster_fits_the_disk_of_its_founder() {
+    let machine = TestMachine::new("one");
+    machine.set_free_bytes(1_000);
+    machine.enable_retention();
+    let node = start_single_node(&machine).await;
+    wait_until("the founder has finished", || {
+        machine.stored_membership().stage == MemberStage::Member
+    })
+    .await;
+    let core = node.core().unwrap();
+    let budget = core.read_local(|state| state.view().log_limits().budget);
+    assert!(budget.is_some());
+    let retained_quota = core.read_local(|state| state.view().quotas().retained_bytes);
+    assert!(retained_quota < 1_000, "{retained_quota}");
     node.shutdown().await;
 }
 

@@ -121,6 +121,7 @@ struct Disk {
     blocks_shard_open: bool,
     free_bytes: Option<u64>,
     max_log_bytes: Option<ByteSize>,
+    trims_message_log: bool,
     /// Syncs wait while this is true.
     is_hung: Option<watch::Receiver<bool>>,
 }
@@ -283,6 +284,11 @@ impl TestMachine {
         self.disk.lock().max_log_bytes = Some(ByteSize::new(bytes));
     }
 
+    /// From its next start on, the node enforces the limits of the message log, and trims it.
+    pub(super) fn enable_retention(&self) {
+        self.disk.lock().trims_message_log = true;
+    }
+
     /// From its next start on, the node supports cluster version `newest` and the one before.
     pub(super) fn install_release(&self, newest: u16) {
         *self.protocols.lock() = ProtocolRange {
@@ -315,6 +321,7 @@ impl TestMachine {
     async fn start_once(self: &Arc<Self>) -> Result<Node, NodeError> {
         let defaults = SessionsConfig::default();
         let max_log_bytes = self.disk.lock().max_log_bytes;
+        let trims_message_log = self.disk.lock().trims_message_log;
         let sessions = SessionsConfig {
             min_free_disk: ByteSize::new(100),
             max_log_bytes: max_log_bytes.unwrap_or(defaults.max_log_bytes),
@@ -346,9 +353,9 @@ impl TestMachine {
             forward_handler: Arc::new(NoForwarding),
             broker_problems: Arc::new(Vec::new),
             client_count: Arc::new(|| None),
-            // No session reads the message log in these tests, so it must not be trimmed.
+            // No session reads the message log in these tests, so by default it is not trimmed.
             adjust_config: Box::new(move |config| CoreConfig {
-                trims_message_log: false,
+                trims_message_log,
                 storage: Arc::new(parking_lot::RwLock::new(crate::StorageLimits {
                     sessions: sessions.clone(),
                     ..Default::default()
