@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join, join_all};
 use quorate_model::cluster::clock::millis_between;
+use quorate_model::cluster::member::Member;
 use quorate_model::ids::{NodeId, Timestamp};
 use quorate_model::protocol::control::{ClockReport, ControlRequest, ControlResponse};
 use quorate_model::state::command::Command;
@@ -44,7 +45,8 @@ pub(crate) struct ClusterTime {
     previous_skew_ms: u64,
     /// Whether `clock` has the time of this cluster.
     is_known: watch::Sender<bool>,
-    /// From the last entry until this core resumed the time, if no other had kept it.
+    /// From the last entry until this core resumed the time, if no other had kept it. Unset if all
+    /// nodes had been marked down, as by the planned stop of a single node, or by a restore.
     outage: OnceLock<Range<Timestamp>>,
 }
 
@@ -148,19 +150,23 @@ impl ClusterTime {
             return false;
         }
         let read = core.read_with_timeout(COMMIT_TIMEOUT, |state| {
-            (state.time(), state.view().clock_offset())
+            // No entry is written without the time, so this is the state from before the stop.
+            let was_any_up = state.view().members().any(Member::is_up);
+            (state.time(), state.view().clock_offset(), was_any_up)
         });
         let Ok(read) = read.await else {
             return false;
         };
-        let (state_time, offset) = read.value;
+        let (state_time, offset, was_any_up) = read.value;
         let Some(wall_time) = self.majority_wall_time(peers, &samples, None) else {
             return false;
         };
         let time = offset.resume_at(wall_time).max(state_time);
         self.clock.set(time);
         if state_time != Timestamp::default() {
-            self.outage.get_or_init(|| state_time..time);
+            if was_any_up {
+                self.outage.get_or_init(|| state_time..time);
+            }
             let since_last_entry_s = time.millis_since(state_time) / 1_000;
             tracing::info!(
                 since_last_entry_s,

@@ -169,3 +169,15 @@ async fn leader_commits_barriers_until_all_orphans_are_released() {
     .await;
     node.shutdown().await;
 }
+
+/// A node that serves clients marks itself down as it stops. One that is only a core does not.
+#[tokio::test(flavor = "multi_thread")]
+async fn restart_is_an_outage_only_if_a_node_was_still_up() {
+    for (roles, is_outage) in [(Roles::Both, false), (Roles::Core, true)] {
+        let machine = TestMachine::with_roles("seed", roles);
+        start_single_node(&machine).await.shutdown().await;
+        let node = start_single_node(&machine).await;
+        assert_eq!(node.outage().is_some(), is_outage, "{roles}");
+        node.shutdown().await;
+    }
+}
