@@ -13,6 +13,7 @@
 //! cover only the leader's own bookkeeping, because the next leader would get the same reports.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use quorate_model::ids::{NodeId, Offset, Revision, Timestamp};
 use quorate_model::message_log::objects::{ObjectOutcomes, ObjectTables};
@@ -31,6 +32,8 @@ use super::turns::Turns;
 
 /// The scan pauses for a logged group that has this many messages queued.
 pub(super) const MAX_QUEUED: usize = CROWD;
+/// How long oversized messages may keep a group paused while no member acknowledges anything.
+const MAX_OVERSIZED_STALL: Duration = Duration::from_secs(60);
 /// No message costs more. Limits reported costs, so that their sum cannot overflow.
 const MAX_COST: u64 = delivery_cost_of_size(u32::MAX);
 
@@ -55,6 +58,8 @@ pub(super) struct GroupDeliveryState {
     in_flight: BTreeMap<Offset, InFlight>,
     /// Those of `queue` and `in_flight` that a consumer has refused. Empty for an object.
     oversized: BTreeMap<Offset, Oversized>,
+    /// Since when `oversized` has kept messages from a consumer with room, without any ack.
+    stalled_since: Option<Instant>,
     /// Acknowledged messages at or after `next`, which the scan must skip.
     acked: BTreeSet<Offset>,
     /// The group's stored cursor. Retention can move it past `next` and past messages in flight.
@@ -72,6 +77,9 @@ struct Registration {
     is_busy: bool,
     /// It has been told to return what it buffers, and has been assigned nothing since.
     is_recalled: bool,
+    /// It has stalled the group, so no oversized message waits for it until its next ack, or
+    /// until its members have left.
+    is_hung: bool,
     /// The consumer's turns per round: one per connected member, and none while `limit` is zero.
     weight: u32,
     /// The cost and the number of the consumer's messages in `in_flight`.
@@ -120,6 +128,15 @@ impl Registration {
         self.members > 0 || self.limit > 0 || self.held_messages > 0
     }
 
+    /// Whether a message that `refusers` have refused waits for this consumer.
+    fn is_candidate(&self, refusers: &[ConsumerId]) -> bool {
+        self.may_have_connected_members() && !self.is_hung && !refusers.contains(&self.consumer)
+    }
+
+    const fn is_at_limit(&self) -> bool {
+        self.held >= self.limit || self.held_messages >= self.max_messages
+    }
+
     fn is_current(&self, consumers: &Consumers) -> bool {
         let consumer = consumers.get(&self.consumer);
         consumer.is_some_and(|consumer| consumer.is_in_session(self.session))
@@ -135,8 +152,7 @@ impl Registration {
         let Some(consumer) = consumers.get_mut(&self.consumer) else {
             return false;
         };
-        let is_at_limit = self.held >= self.limit || self.held_messages >= self.max_messages;
-        if self.is_waiting || is_at_limit || !consumer.is_in_session(self.session) {
+        if self.is_waiting || self.is_at_limit() || !consumer.is_in_session(self.session) {
             return false;
         }
         if consumer.is_full() {
@@ -171,6 +187,7 @@ impl GroupDeliveryState {
             turns: Turns::default(),
             in_flight: BTreeMap::new(),
             oversized: BTreeMap::new(),
+            stalled_since: None,
             acked: BTreeSet::new(),
             committed,
             progress,
@@ -251,6 +268,7 @@ impl GroupDeliveryState {
             self.release(*offset);
             self.queue.remove(offset);
             self.oversized.remove(offset);
+            self.stalled_since = None;
             if *offset >= self.next {
                 self.acked.insert(*offset);
             }
@@ -286,6 +304,7 @@ impl GroupDeliveryState {
             entry.max_messages = report.max_messages;
             entry.members = report.members;
             entry.is_busy = report.is_busy;
+            entry.is_hung &= report.acked.is_empty() && entry.may_have_connected_members();
             entry.weight = match report.limit {
                 0 => 0,
                 _ => report.members.max(1),
@@ -332,10 +351,39 @@ impl GroupDeliveryState {
             let Oversized::RefusedBy(refusers) = &*oversized else {
                 continue;
             };
-            let has_candidate = self.registrations.iter().any(|entry| {
-                entry.may_have_connected_members() && !refusers.contains(&entry.consumer)
-            });
-            if !has_candidate {
+            let mut entries = self.registrations.iter();
+            if !entries.any(|entry| entry.is_candidate(refusers)) {
+                *oversized = Oversized::LastAttempt;
+            }
+        }
+    }
+
+    /// Whether [`Self::end_oversized_stall`] must be called periodically.
+    pub(super) fn is_paused_with_oversized(&self) -> bool {
+        self.is_paused && self.has_oversized()
+    }
+
+    /// Gives up on the consumers that the queued oversized messages wait for, once those messages
+    /// have stalled the group for too long. They cannot become overdue, because that takes acks.
+    pub(super) fn end_oversized_stall(&mut self, now: Instant) {
+        let is_stalled = self.is_paused_with_oversized()
+            && !self.registrations.iter().all(Registration::is_at_limit);
+        if !is_stalled {
+            self.stalled_since = None;
+            return;
+        }
+        let since = *self.stalled_since.get_or_insert(now);
+        if now < since + MAX_OVERSIZED_STALL {
+            return;
+        }
+        self.stalled_since = None;
+        for (offset, oversized) in &mut self.oversized {
+            if let Oversized::RefusedBy(refusers) = &*oversized
+                && self.queue.contains_key(offset)
+            {
+                for entry in &mut self.registrations {
+                    entry.is_hung |= entry.is_candidate(refusers);
+                }
                 *oversized = Oversized::LastAttempt;
             }
         }
@@ -373,6 +421,7 @@ impl GroupDeliveryState {
                 members: 0,
                 is_busy: false,
                 is_recalled: false,
+                is_hung: false,
                 held_messages: 0,
                 is_waiting: false,
             }),
@@ -738,7 +787,10 @@ impl GroupDeliveryState {
     /// Ends a pause if the queue has drained enough, and returns whether it did.
     pub(super) fn try_resume(&mut self, has_space: bool) -> bool {
         let resumes = self.is_paused && self.can_queue(has_space, 2);
-        self.is_paused &= !resumes;
+        if resumes {
+            self.is_paused = false;
+            self.stalled_since = None;
+        }
         resumes
     }
 

@@ -146,7 +146,7 @@ pub(super) struct Dispatcher {
     consumers: Consumers,
     total_queued: usize,
     to_review: BTreeSet<GroupId>,
-    /// The groups whose cursor may need to be committed.
+    /// The groups whose cursor may need to be committed, or may be held back for too long.
     to_checkpoint: BTreeSet<GroupId>,
     /// The queues with a deferred publisher that may have room again.
     to_refill: BTreeSet<GroupId>,
@@ -720,6 +720,7 @@ impl Dispatcher {
         let position = self.position(id);
         let may_recover = self.recovery_deadline.is_some();
         let mut lag = 0;
+        let mut may_be_stalled = false;
         self.update(id, |group| {
             group.advance(position);
             group.forget_dropped();
@@ -727,9 +728,10 @@ impl Dispatcher {
                 group.is_recovering && may_recover && !have_all_registered(source, group);
             review_oversized(source, group);
             lag = group.ack_cursor().get().saturating_sub(stored.get());
+            may_be_stalled = group.is_paused_with_oversized();
         });
         // In a closed shard, the group's later messages wait for its cursor.
-        if lag >= IDLE_CHECKPOINT_LAG || lag > 0 && source.is_closed() {
+        if may_be_stalled || lag >= IDLE_CHECKPOINT_LAG || lag > 0 && source.is_closed() {
             self.to_checkpoint.insert(id);
         }
     }
@@ -759,6 +761,7 @@ impl Dispatcher {
             self.update(id, |group| {
                 group.advance(position);
                 group.recall_overdue(now);
+                group.end_oversized_stall(now);
                 let cursor = group.ack_cursor();
                 if cursor > group.committed() {
                     bytes += group.filter.as_str().len();

@@ -616,11 +616,8 @@ fn oversized_message_waits_for_a_hung_node_only_until_it_is_overdue() {
     assert_eq!(attempts(&mut fixture, 1), [(0, 1)]);
 }
 
-#[test]
-fn oversized_messages_that_wait_are_bounded() {
-    let mut fixture = Fixture::new();
-    fixture.register(1, UNLIMITED);
-    fixture.register(2, 0);
+/// Appends messages that node 1 refuses until the queue is full, and then one more.
+fn fill_queue_with_oversized_messages(fixture: &mut Fixture) {
     fixture.append("t", MAX_QUEUED);
     let refused = fixture.receive_offsets(1).into_iter();
     let refusals = GroupReport {
@@ -632,11 +629,79 @@ fn oversized_messages_that_wait_are_bounded() {
     fixture.report(1, vec![refusals]);
     fixture.append("t", 1);
     assert!(fixture.receive(1).is_empty());
+}
+
+#[test]
+fn oversized_messages_that_wait_are_bounded() {
+    let mut fixture = Fixture::new();
+    fixture.register(1, UNLIMITED);
+    fixture.register(2, 0);
+    fill_queue_with_oversized_messages(&mut fixture);
 
     fixture.report(1, vec![progress(GROUP, 0, &[], &[])]);
     fixture.report(2, vec![progress(GROUP, UNLIMITED, &[], &[])]);
     let received = fixture.receive_offsets(2);
     assert!(received.into_iter().eq(0..=MAX_QUEUED as u64));
+}
+
+/// Node 2 holds message 0 and has no room. The next `MAX_QUEUED` messages wait for it.
+fn group_paused_by_oversized_messages() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.register(2, ONE);
+    fixture.append("t", 1);
+    assert_eq!(fixture.receive_offsets(2), [0]);
+    fixture.register(1, UNLIMITED);
+    fill_queue_with_oversized_messages(&mut fixture);
+    idle_for(&mut fixture, 0);
+    fixture
+}
+
+/// Both nodes poll in vain after `seconds`, and the leader then does its periodic work.
+fn idle_for(fixture: &mut Fixture, seconds: u64) {
+    fixture.now += Duration::from_secs(seconds);
+    assert!(fixture.receive(1).is_empty());
+    assert!(fixture.receive(2).is_empty());
+    fixture.dispatcher.tick(&fixture.log, fixture.now);
+    while fixture.dispatcher.step(&fixture.log).unwrap() {}
+    fixture.checkpoint();
+}
+
+#[test]
+fn oversized_messages_stall_a_group_only_once_for_a_hung_member() {
+    let mut fixture = group_paused_by_oversized_messages();
+    idle_for(&mut fixture, 59);
+    idle_for(&mut fixture, 1);
+    assert_eq!(attempts(&mut fixture, 1).first(), Some(&(1, 1)));
+    let next = MAX_QUEUED as u64 + 1;
+    assert_eq!(fixture.receive_offsets(1).last(), Some(&next));
+    fixture.report(1, vec![too_large(next)]);
+    assert_eq!(attempts(&mut fixture, 1), [(next, 1)]);
+
+    // After an ack, messages wait for the member again.
+    fixture.report(2, vec![progress(GROUP, 0, &[0], &[])]);
+    fixture.append("t", 1);
+    assert_eq!(attempts(&mut fixture, 1), [(next + 1, 0)]);
+    fixture.report(1, vec![too_large(next + 1)]);
+    assert!(fixture.receive(1).is_empty());
+}
+
+#[test]
+fn oversized_messages_keep_waiting_for_a_member_that_is_only_slow() {
+    let mut fixture = group_paused_by_oversized_messages();
+    for offset in 0..3 {
+        idle_for(&mut fixture, 59);
+        fixture.report(2, vec![progress(GROUP, ONE, &[offset], &[])]);
+        assert_eq!(attempts(&mut fixture, 2), [(offset + 1, 0)]);
+    }
+}
+
+#[test]
+fn oversized_messages_keep_waiting_while_no_other_member_has_room() {
+    let mut fixture = group_paused_by_oversized_messages();
+    fixture.report(1, vec![progress(GROUP, 0, &[], &[])]);
+    idle_for(&mut fixture, 60);
+    fixture.report(2, vec![progress(GROUP, ONE, &[0], &[])]);
+    assert_eq!(attempts(&mut fixture, 2), [(1, 0)]);
 }
 
 #[test]
