@@ -179,7 +179,7 @@ cores:
     limits: { memory: 2Gi }
   # How long a core's preStop hook waits for the core that was restarted before it to catch up.
   catchUpTimeout: 4m
-  # Must cover `catchUpTimeout`, or the drain in the combined layout, and 60 seconds.
+  # Must cover `catchUpTimeout`, or a longer drain in the combined layout, and 60 seconds.
   terminationGracePeriodSeconds: 300
   # Configuration for cores only. Overrides the top-level `settings`.
   settings: {}
@@ -197,8 +197,8 @@ replicants:
   settings: {}
 
 # Before a replicant stops, a preStop hook disconnects its clients gradually, so that they do not
-# all reconnect to the other replicants at once. In the combined layout, this replaces the cores'
-# hook, so they wait 30 seconds instead of `cores.catchUpTimeout`.
+# all reconnect to the other replicants at once. In the combined layout, a core drains first, and
+# then waits for what is left of `cores.catchUpTimeout`.
 drain:
   enabled: true
   # Clients disconnected per second, at most 100000.

@@ -10,8 +10,11 @@ use quorate_admin::api::{
     RebalanceState, RebalanceStatus,
 };
 use quorate_conf::HumanDurationError;
+use tokio::time::Instant;
 
 use super::duration::parse_duration;
+use super::global::GlobalArgs;
+use super::health;
 use super::progress::{Meter, follow};
 use crate::terminal::{Failure, Output, Table};
 
@@ -37,6 +40,10 @@ pub(super) struct DrainArgs {
     /// Time for load balancers to notice that the node is unready [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = parse_delay)]
     delay: Option<Duration>,
+    /// Then wait for cores that are catching up, until this long after the drain began
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(conflicts_with_all = ["no_wait", "json"])]
+    catch_up_timeout: Option<Duration>,
     #[command(flatten)]
     common: MoveArgs,
 }
@@ -61,12 +68,27 @@ fn parse_delay(text: &str) -> Result<Duration, HumanDurationError> {
 }
 
 pub(super) async fn drain(
-    client: AdminClient,
+    global: &GlobalArgs,
     args: DrainArgs,
     output: &Output,
 ) -> Result<(), Failure> {
+    let started_at = Instant::now();
+    move_clients(global.client()?, &args, output).await?;
+    let Some(timeout) = args.catch_up_timeout else {
+        return Ok(());
+    };
+    // The drain counts, so that a pod's grace period has to cover only the longer of the two.
+    let remaining = timeout.saturating_sub(started_at.elapsed());
+    health::wait_for_catch_up(global, args.node, remaining, output).await
+}
+
+async fn move_clients(
+    client: AdminClient,
+    args: &DrainArgs,
+    output: &Output,
+) -> Result<(), Failure> {
     let node = args.node.as_deref();
-    let common = args.common;
+    let common = &args.common;
     let request = DrainRequest {
         rate: common.rate,
         delay_ms: args

@@ -71,6 +71,23 @@ pub(super) async fn run(
         .map_or(Ok(()), |problem| Err(problem.into()))
 }
 
+/// Runs `--safe-to-stop --only-catch-up --wait`.
+pub(super) async fn wait_for_catch_up(
+    global: &GlobalArgs,
+    node: Option<String>,
+    limit: Duration,
+    output: &Output,
+) -> Result<(), Failure> {
+    let args = HealthArgs {
+        live: false,
+        safe_to_stop: true,
+        node,
+        wait: Some(limit),
+        only_catch_up: true,
+    };
+    run(global, &args, output).await
+}
+
 /// The node need not be running yet.
 async fn poll(global: &GlobalArgs, args: &HealthArgs) -> Result<Outcome, Failure> {
     let mut grace_until = Instant::now();

@@ -71,7 +71,7 @@ pub(super) fn run(
         NodeCommand::Init => block_on(init(global.client()?, output)),
         NodeCommand::Join(args) => block_on(join(global.client()?, args, output)),
         NodeCommand::Leave => block_on(leave(global.client()?, output)),
-        NodeCommand::Drain(args) => block_on(drain::drain(global.client()?, args, output)),
+        NodeCommand::Drain(args) => block_on(drain::drain(&global, args, output)),
         NodeCommand::Undrain { node } => block_on(drain::undrain(global.client()?, node, output)),
         NodeCommand::Health(args) => block_on(health::run(&global, &args, output)),
     }

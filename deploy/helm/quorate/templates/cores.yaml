@@ -151,9 +151,8 @@ spec:
             preStop:
               exec:
                 {{- if and $isCombined .Values.drain.enabled }}
-                # A hook is one command. After SIGTERM, the core itself waits up to 30 seconds for
-                # the others to catch up.
                 command: {{- include "quorate.drainCommand" . | nindent 18 }}
+                  - --catch-up-timeout={{ .Values.cores.catchUpTimeout }}
                 {{- else }}
                 command:
                   - /usr/local/bin/quorate

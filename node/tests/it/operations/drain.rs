@@ -77,6 +77,25 @@ fn drain_turns_unready_first_and_then_moves_every_client() {
 }
 
 #[test]
+fn drain_can_check_that_its_node_is_safe_to_stop() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(directory.path(), 1, 1);
+    let core = &cluster.cores[0];
+    let drain = "node drain --delay 0 --catch-up-timeout 1h";
+    let of_replicant = core.cli(&format!("{drain} --node {}", cluster.replicants[0].name));
+    assert_eq!(
+        of_replicant.expect_success(),
+        "drained: 0 clients moved\nsafe to stop\n"
+    );
+
+    // No core is catching up, so waiting cannot help.
+    let of_core = core.cli(drain);
+    assert_ne!(of_core.code, 0);
+    assert!(of_core.stdout.starts_with("drained"), "{of_core:?}");
+    assert!(of_core.stderr.contains("lose its majority"), "{of_core:?}");
+}
+
+#[test]
 fn rebalance_outlives_the_leader() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(directory.path(), 3, 2);

@@ -221,6 +221,14 @@ def render(values, *options):
     return parse_objects(run(*command, input=yaml.safe_dump(values)))
 
 
+def test_combined_pod_drains_and_waits_for_the_other_cores():
+    objects = render({"layout": "combined", "cores": {"catchUpTimeout": "3m"}})
+    [container] = objects["StatefulSet", "mqtt-core"]["spec"]["template"]["spec"]["containers"]
+    command = container["lifecycle"]["preStop"]["exec"]["command"]
+    assert command[1:3] == ["node", "drain"]
+    assert "--catch-up-timeout=3m" in command
+
+
 def test_pod_values_of_a_component_extend_the_shared_ones():
     node_affinity = {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []}}
     spread = {"maxSkew": 2, "topologyKey": ZONE_LABEL, "whenUnsatisfiable": "ScheduleAnyway"}
