@@ -235,7 +235,7 @@ mod tests {
     use quorate_conf::ListenerTls;
 
     use super::*;
-    use crate::fixture::{ACME, BETA, policy_with, policy_with_tenants};
+    use crate::fixture::{ACME, BETA, PAUSED, policy_with, policy_with_tenants};
     use crate::tenancy::Tenancy;
 
     fn hash() -> PasswordHash {
@@ -347,7 +347,7 @@ mod tests {
             assert_eq!(chain.anonymous_tenant(&policy), expected, "{tenant}");
         }
         let bound = |tenant: &str| chain_of_tenant(tenant, None).bound_tenant(&policy);
-        assert_eq!(bound("paused"), Err(Refusal::TenantSuspended));
+        assert_eq!(bound("paused"), Err(Refusal::TenantSuspended(PAUSED)));
         assert_eq!(bound("gone"), Err(Refusal::UnknownTenant));
     }
 

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use quorate_model::ids::TenantId;
 use thiserror::Error;
 
 /// Why a login failed. The message is only logged: a client gets just a reason code, which does
@@ -35,7 +36,7 @@ pub enum Refusal {
     #[error("the listener or the credentials name a tenant that does not exist")]
     UnknownTenant,
     #[error("the tenant is suspended")]
-    TenantSuspended,
+    TenantSuspended(TenantId),
     #[error("the listener, the certificate and the credentials do not agree on the tenant")]
     TenantMismatch,
     #[error("no CA of the certificate belongs to a tenant, which require_tenant_ca demands")]

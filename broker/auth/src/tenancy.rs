@@ -104,7 +104,7 @@ pub(crate) fn check_active(tenants: &Tenants, tenant: TenantId) -> Result<Tenant
     if tenants.is_active(tenant) {
         Ok(tenant)
     } else if tenants.exists(tenant) {
-        Err(Refusal::TenantSuspended)
+        Err(Refusal::TenantSuspended(tenant))
     } else {
         Err(Refusal::UnknownTenant)
     }
@@ -151,7 +151,11 @@ mod tests {
         for (tenancy, claim, expected) in [
             (&unbound, json!("acme"), Ok(ACME)),
             (&unbound, json!("default"), Ok(TenantId::DEFAULT)),
-            (&unbound, json!("paused"), Err(Refusal::TenantSuspended)),
+            (
+                &unbound,
+                json!("paused"),
+                Err(Refusal::TenantSuspended(PAUSED)),
+            ),
             (&unbound, json!("gone"), Err(Refusal::UnknownTenant)),
             (&unbound, json!(""), Err(Refusal::UnknownTenant)),
             (&unbound, json!(["acme"]), Err(Refusal::UnknownTenant)),
@@ -177,7 +181,7 @@ mod tests {
         assert_eq!(tenant_of(None, &path, true), Ok(ACME));
         let mismatch = Err(Refusal::TenantMismatch);
         assert_eq!(tenant_of(Some(BETA), &path, false), mismatch);
-        let suspended = Err(Refusal::TenantSuspended);
+        let suspended = Err(Refusal::TenantSuspended(PAUSED));
         assert_eq!(tenant_of(None, &[authority_of(PAUSED)], false), suspended);
         assert_eq!(tenant_of(None, &[shared], false), Ok(TenantId::DEFAULT));
         assert_eq!(tenant_of(Some(BETA), &[shared], false), Ok(BETA));

@@ -60,7 +60,7 @@ pub(crate) fn admitted_tenant(
         return Err(Refusal::UnknownTenant);
     }
     if !policy.tenants().is_active(tenant) {
-        return Err(Refusal::TenantSuspended);
+        return Err(Refusal::TenantSuspended(tenant));
     }
     Ok(tenant)
 }

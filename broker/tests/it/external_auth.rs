@@ -11,7 +11,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use data_encoding::BASE64URL_NOPAD;
 use quorate_conf::{HumanDuration, Secret};
+use quorate_model::access::command::Edit;
+use quorate_model::access::{TenantEdit, TenantState};
 use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -22,7 +25,7 @@ use socket2::{Domain, Socket, Type};
 use crate::support::users::{Users, connect_as};
 use crate::support::{
     Client, TEST_TIMEOUT, TestBroker, TestCa, connect, encode_packet, message, persistent_connect,
-    server_config, stream_listener, wait_until, wrap_tls,
+    server_config, stream_listener, tenants, wait_until, wrap_tls,
 };
 
 const SECRET: &str = "a secret of more than thirty-two bytes";
@@ -287,6 +290,29 @@ fn backend_is_added_and_replaced_while_the_broker_runs() {
         let mut client = broker.open_socket(Version::V5);
         assert_eq!(client.try_connect(&guest(result, "password")), reason);
     }
+}
+
+#[test]
+fn refusal_belongs_to_the_suspended_tenant_that_the_backend_names() {
+    let answer = r#"{"result":"allow","tenant":"acme"}"#;
+    let server = Server::start(move |_| Some((200, answer.to_owned())));
+    let broker = TestBroker::in_default_tenant(|config| {
+        config.auth_http.url = Some(server.url.clone());
+        config.auth_http.timeout = LONG_TIMEOUT;
+    });
+    let tenant = tenants::create(&broker.control_plane, "acme");
+    let suspend = TenantEdit::SetState {
+        id: tenant,
+        state: TenantState::Suspended,
+    };
+    tenants::edit(&broker.control_plane, Edit::Tenant(Box::new(suspend)));
+
+    broker.expect_refusal(&guest("id", "password"), ReasonCode::NotAuthorized);
+    let refusals = &broker.broker().metrics().refusals;
+    let in_tenant = ClientId::in_tenant(tenant, "id").unwrap();
+    assert_eq!(refusals.refused_logins(&in_tenant).len(), 1);
+    let in_default = ClientId::new("id").unwrap();
+    assert!(refusals.refused_logins(&in_default).is_empty());
 }
 
 #[test]

@@ -347,7 +347,7 @@ impl Jwt {
         let claim = claim.ok_or("the claim in auth.jwt.tenant_claim is missing")?;
         let tenant = login.tenancy.resolve(Some(claim));
         tenant.map_err(|refusal| match refusal {
-            Refusal::TenantSuspended => "its tenant is suspended",
+            Refusal::TenantSuspended(_) => "its tenant is suspended",
             Refusal::TenantMismatch => "its tenant is not that of the listener or the certificate",
             _ => "the claim in auth.jwt.tenant_claim names no tenant",
         })

@@ -79,7 +79,17 @@ impl HandshakeHandler<'_> {
     }
 
     fn on_connect(&mut self, key: ConnectionKey, connect: &Connect<'_>, bytes: usize) {
-        let tenant = self.claimed_tenant(key, connect);
+        let Some(connection) = self.connections.get(key) else {
+            return;
+        };
+        let mut identity = Identity {
+            tenant: self.claimed_tenant(key, connect),
+            ..connection.anonymous_identity()
+        };
+        // This precedes every refusal, because only the certificate may name the tenant to see it.
+        let policy = self.shared.policy.get();
+        let tenancy = tenancy(self.shared, connection, &policy, &mut identity);
+        let tenant = identity.tenant;
         // The client ID is validated later; this copy is only for traces.
         let traced_client = self
             .shared
@@ -155,13 +165,6 @@ impl HandshakeHandler<'_> {
                 &"the node is short of memory",
             );
         }
-        let identity = self
-            .connections
-            .get(key)
-            .map(Connection::anonymous_identity);
-        let Some(identity) = identity else {
-            return;
-        };
         let address = identity.address;
         let listener = &shared.listeners[usize::from(identity.listener)];
         if listener.config().common.proxy_protocol && !self.connections.count_address(key) {
@@ -183,7 +186,7 @@ impl HandshakeHandler<'_> {
             Ok(params) if is_banned_before_login(shared, &params.client_id, address) => {
                 self.refuse(applicant, ReasonCode::Banned, &"the client is banned");
             }
-            Ok(params) => self.authenticate(key, params, (connect, tenant), bytes),
+            Ok(params) => self.authenticate(key, params, connect, (identity, tenancy), bytes),
             Err(refusal) => self.refuse(applicant, refusal.reason(), &refusal),
         }
     }
@@ -199,6 +202,7 @@ impl HandshakeHandler<'_> {
         let authenticator = &self.shared.authenticator;
         match authenticator.listener_tenant(listener, &policy) {
             Ok(tenant) if !tenant.is_default() => tenant,
+            Err(Refusal::TenantSuspended(tenant)) => tenant,
             _ => authenticator.claimed_tenant(connect.user_name, connect.password, &policy),
         }
     }
@@ -207,7 +211,8 @@ impl HandshakeHandler<'_> {
         &mut self,
         key: ConnectionKey,
         params: ConnectParams,
-        (connect, claimed_tenant): (&Connect<'_>, TenantId),
+        connect: &Connect<'_>,
+        (identity, tenancy): (Identity, Result<Tenancy, Refusal>),
         bytes: usize,
     ) {
         let Some(connection) = self.connections.get(key) else {
@@ -218,10 +223,6 @@ impl HandshakeHandler<'_> {
             panic!("CONNECT handled in an unexpected phase: {connection:?}");
         };
         let shared = self.shared;
-        let identity = Identity {
-            tenant: claimed_tenant,
-            ..connection.anonymous_identity()
-        };
         let listener = usize::from(identity.listener);
         self.handshakes.connect_count += 1;
         let connect_seq = self.handshakes.connect_count;
@@ -238,7 +239,7 @@ impl HandshakeHandler<'_> {
             connect.user_name.map_or(0, str::len) + connect.password.map_or(0, <[u8]>::len);
         let bytes = bytes.saturating_sub(credentials);
         let policy = shared.policy.get();
-        let tenancy = match tenancy(shared, connection, &policy, &mut pending.identity) {
+        let tenancy = match tenancy {
             Ok(tenancy) => tenancy,
             Err(refusal) => return self.on_verdict(key, pending, Err(refusal)),
         };
@@ -350,8 +351,10 @@ impl HandshakeHandler<'_> {
         let connection = self.connections.get(key);
         let listener = usize::from(pending.identity.listener);
         // Its tenant is the one to see any refusal from here on.
-        if let Ok(Some(principal)) = &verdict {
-            pending.identity.tenant = principal.name.tenant();
+        match &verdict {
+            Ok(Some(principal)) => pending.identity.tenant = principal.name.tenant(),
+            Err(Refusal::TenantSuspended(tenant)) => pending.identity.tenant = *tenant,
+            Ok(None) | Err(_) => {}
         }
         let verdict = client_id::check(shared, connection, &pending.params.client_id, verdict);
         let admitted = verdict.and_then(|principal| {
@@ -761,7 +764,7 @@ fn report_refusal(shared: &Shared, refusal: Refusal) -> ReasonCode {
         | Refusal::Malformed(_)
         | Refusal::Unsupported(_)
         | Refusal::UnknownTenant
-        | Refusal::TenantSuspended
+        | Refusal::TenantSuspended(_)
         | Refusal::TenantMismatch
         | Refusal::CertificateWithoutTenant
         | Refusal::StaleCertificate

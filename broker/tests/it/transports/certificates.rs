@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use quinn::TransportConfig;
@@ -10,6 +11,7 @@ use quorate_conf::{AuthMethod, CertificateName, ListenerTls, TlsVersion, Verify}
 use quorate_model::access::command::Edit;
 use quorate_model::access::{TenantEdit, TenantSettings, TenantState};
 use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -262,6 +264,34 @@ fn certificate_enters_the_tenant_of_its_ca_on_every_transport() {
     for mut client in clients {
         client.expect_disconnect(ReasonCode::NotAuthorized);
     }
+}
+
+#[test]
+fn refusal_before_the_login_belongs_to_the_tenant_of_the_certificate() {
+    let ca = TestCa::generate();
+    let listeners = vec![stream_listener(Some(requiring_certificates(&ca)), None)];
+    let broker = TestBroker::in_default_tenant(|config| config.listeners = listeners);
+    let tenant = tenants::create(&broker.control_plane, "acme");
+    let pem = fs::read_to_string(ca.file_path("ca.pem")).unwrap();
+    let update = TenantEdit::Update {
+        id: tenant,
+        expected: TenantSettings::default(),
+        settings: TenantSettings {
+            authorities: quorate_broker::authority_key_hashes(&pem).unwrap(),
+            ..TenantSettings::default()
+        },
+    };
+    tenants::edit(&broker.control_plane, Edit::Tenant(Box::new(update)));
+    let metrics = broker.broker().metrics();
+    metrics.refuses_new_clients.store(true, Ordering::Relaxed);
+
+    let connect = Connect::new(Version::V5, "id");
+    let code = try_connect(&certified(&ca, "sensor"), broker.address, &connect);
+    assert_eq!(code, ReasonCode::UseAnotherServer.byte());
+    let in_tenant = ClientId::in_tenant(tenant, "id").unwrap();
+    assert_eq!(metrics.refusals.refused_logins(&in_tenant).len(), 1);
+    let in_default = ClientId::new("id").unwrap();
+    assert!(metrics.refusals.refused_logins(&in_default).is_empty());
 }
 
 #[test]
