@@ -11,6 +11,7 @@
 //! - `tenant`, `text`: qualifies names with their tenant, and validates them.
 //! - `workers`: the threads that a driver may lend.
 //! - `fair_map`: a bounded map for what a node remembers about clients. It is not replicated.
+//! - `packed_rows`: a compact table of integers, for the indexes of Raft entries. Not replicated.
 //! - `frame`: the versioned, checksummed container used on disk and on the wire.
 //! - `digest`, `table`: a table of rows, and the hashes with which replicas are compared.
 //! - `packed`: compact tables, for the rows that grow with the number of clients.
@@ -49,6 +50,7 @@ pub mod ids;
 pub mod limits;
 pub mod message_log;
 pub mod object;
+pub mod packed_rows;
 pub mod quota;
 pub mod retained;
 pub mod session;

@@ -150,7 +150,7 @@ impl SegmentEngine {
 }
 
 impl Engine for SegmentEngine {
-    /// Each part takes about 60 bytes of the index in memory.
+    /// Each part takes a key in the index, which is in memory.
     fn part_bytes(&self) -> usize {
         256 << 10
     }
