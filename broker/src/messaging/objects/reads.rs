@@ -164,7 +164,7 @@ impl ReadQueue {
         if turn.loan != Loan::Due {
             return None;
         }
-        let oldest = *self.companions(turn).first()?;
+        let oldest = self.companions(turn).next()?;
         if oldest > turn.reader {
             return None;
         }
@@ -193,22 +193,21 @@ impl ReadQueue {
 
     /// The waiting readers that may share the read, the oldest first. None of them starts its own
     /// before that has finished, because their principal has one slot for scans.
-    pub(super) fn companions(&self, permit: Permit) -> Vec<OutletId> {
+    ///
+    /// This is lazy because one turn of the reactor may pop every reader, if none has room.
+    pub(super) fn companions(&self, permit: Permit) -> impl Iterator<Item = OutletId> {
         let principal = permit.requester.principal;
-        let may_share = |other: &Permit| {
+        let may_share = move |other: &Permit| {
             other.kind == ReadKind::Scan
                 && other.requester.principal == principal
                 && self.scans.waiting_of_client(other.requester) < MANY_SCANS
         };
-        if !may_share(&permit) || self.scans.waiting(principal) < MIN_COMPANIONS {
-            return Vec::new();
-        }
+        let is_shared = may_share(&permit) && self.scans.waiting(principal) >= MIN_COMPANIONS;
+        let count = if is_shared { SHARING_BLOCK } else { 0 };
         let first = permit.reader.0 / SHARING_BLOCK * SHARING_BLOCK;
-        let block = self
-            .waiting
-            .range(OutletId(first)..OutletId(first + SHARING_BLOCK));
-        let sharing = block.filter(|(_, (other, _))| may_share(other));
-        sharing.map(|(id, _)| *id).collect()
+        let block = self.waiting.range(OutletId(first)..OutletId(first + count));
+        let sharing = block.filter(move |(_, (other, _))| may_share(other));
+        sharing.map(|(id, _)| *id)
     }
 
     pub(super) fn finish(&mut self, permit: Permit) {
