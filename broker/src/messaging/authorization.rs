@@ -161,12 +161,17 @@ fn certificate<'a>(
     names.is_verified_here().then_some((tls, names))
 }
 
-/// `None` unless this node has verified a certificate of the connection's client.
+/// `None` unless this node has verified a certificate of the connection's client. This may verify
+/// signatures.
 pub(crate) fn certificate_expiry(
+    shared: &Shared,
     connections: &Connections,
     key: ConnectionKey,
 ) -> Option<Timestamp> {
-    connections.get(key)?.client_names()?.expires
+    let connection = connections.get(key)?;
+    let (tls, names) = certificate(shared, connection)?;
+    let chain = connection.layers().and_then(Layers::peer_certificates);
+    tls.expiry_of(names, chain)
 }
 
 /// Whether a topic or filter must be refused for its prefix. This is logged, because MQTT 3 cannot

@@ -93,6 +93,29 @@ impl TestCa {
         }
     }
 
+    /// Like [`Self::issue_client_identity`], but signed by an intermediate CA whose key was
+    /// certified once for each of `expiries`. The chain has all those certificates, in that order.
+    pub fn issue_through_renewed_ca(&self, name: &str, expiries: &[SystemTime]) -> ClientIdentity {
+        let ca_key = KeyPair::generate().unwrap();
+        let mut ca = CertificateParams::default();
+        ca.distinguished_name.push(DnType::CommonName, "Issuing CA");
+        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let mut chain = Vec::new();
+        for &expires in expiries {
+            ca.not_after = expires.into();
+            chain.push(ca.signed_by(&ca_key, &self.issuer).unwrap().der().clone());
+        }
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        let certificate = params.signed_by(&key, &Issuer::new(ca, ca_key)).unwrap();
+        chain.insert(0, certificate.der().clone());
+        ClientIdentity {
+            chain,
+            key: PrivateKeyDer::Pkcs8(key.serialize_der().into()),
+        }
+    }
+
     /// Writes `clients.crl`, a list that revokes the client certificates of `names` and was due
     /// for an update in 2001. Returns its path.
     pub fn revoke(&self, names: &[&str]) -> PathBuf {

@@ -2,20 +2,25 @@
 //! public key, because any CA can give another any name.
 //!
 //! rustls does not report the path that it has verified, so the chain is verified a second time.
-//! The broker asks for that only in a cluster with tenants, or once a listener has lost a CA.
+//! The broker asks for that only in a cluster with tenants, once a listener has lost a CA, or if a
+//! client has sent a CA that expires before its own certificate.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use quorate_model::ids::Timestamp;
 use ring::digest::{SHA256, digest};
 use rustls::RootCertStore;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
-use webpki::{EndEntityCert, KeyUsage, spki_for_anchor};
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath, spki_for_anchor};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 
+use super::client_names::intermediate_expiry;
 use super::x509_v1::{V1Certificate, has_signed};
 
 /// The SHA-256 hash of a SubjectPublicKeyInfo in DER.
@@ -90,6 +95,46 @@ impl Authorities {
         }
         path.reverse();
         Some(path)
+    }
+
+    /// When the last of the paths that are valid at `from` expires, or `from` if there is none.
+    /// `limit` is the expiry of the first certificate of `chain`.
+    pub(super) fn valid_until(
+        &self,
+        chain: &[CertificateDer<'_>],
+        from: Timestamp,
+        limit: Timestamp,
+    ) -> Timestamp {
+        let Some((end_entity, intermediates)) = chain.split_first() else {
+            return from;
+        };
+        // Only version 1 fails here, and a trusted CA has signed that directly.
+        let Ok(certificate) = EndEntityCert::try_from(end_entity) else {
+            return limit;
+        };
+        let latest = Cell::new(from);
+        // Refusing a path makes webpki look for another, within its budget of signatures.
+        let visit = |path: &VerifiedPath<'_>| {
+            let cas = path.intermediate_certificates();
+            let expiries = cas.filter_map(|ca| intermediate_expiry(&ca.der()));
+            let expires = expiries.fold(limit, Timestamp::min);
+            latest.set(latest.get().max(expires));
+            if expires == limit {
+                Ok(())
+            } else {
+                Err(webpki::Error::UnknownIssuer)
+            }
+        };
+        let _ = certificate.verify_for_usage(
+            self.algorithms.all,
+            &self.roots.roots,
+            intermediates,
+            UnixTime::since_unix_epoch(Duration::from_millis(from.get())),
+            KeyUsage::client_auth(),
+            None,
+            Some(&visit),
+        );
+        latest.get()
     }
 
     /// From the certificate's issuer up to the trust anchor.

@@ -26,9 +26,10 @@ pub struct ClientNames {
     pub email: Option<String>,
     /// Such as `O=Sensors, CN=device`.
     pub subject: Option<String>,
-    /// The end of the last second in which it and its intermediates are valid. `None` if a proxy
-    /// verified it.
+    /// The end of the last second in which it is valid. `None` if a proxy verified it.
     pub expires: Option<Timestamp>,
+    /// The next expiry of a CA that came with it. The client may not need that CA.
+    pub(crate) ca_expires: Option<Timestamp>,
     /// For checks against later revocation lists. Empty if a proxy verified the certificate.
     pub(crate) chain: Box<[CertificateId]>,
     /// What a QUIC client has presented. Over TCP, the TLS layer keeps that.
@@ -42,12 +43,10 @@ impl ClientNames {
         let (end_entity, intermediates) = chain.split_first()?;
         let mut names = Self::from_certificate(end_entity);
         names.chain = CertificateId::of_chain(end_entity, intermediates);
-        // rustls does not report the verified path. Devices often still send a CA that has expired,
-        // which therefore cannot be in it.
+        // Devices often still send a CA that has expired, which cannot be in the verified path.
         let started = Timestamp::new(started.as_secs().saturating_mul(1_000));
         let expiries = intermediates.iter().filter_map(intermediate_expiry);
-        let expiries = expiries.filter(|expires| *expires > started);
-        names.expires = expiries.chain(names.expires).min();
+        names.ca_expires = expiries.filter(|expires| *expires > started).min();
         Some(names)
     }
 
@@ -98,7 +97,7 @@ fn expiry(certificate: &X509Certificate<'_>) -> Timestamp {
     timestamp(certificate.validity().not_after).plus_millis(1_000)
 }
 
-fn intermediate_expiry(certificate: &CertificateDer<'_>) -> Option<Timestamp> {
+pub(super) fn intermediate_expiry(certificate: &CertificateDer<'_>) -> Option<Timestamp> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     Some(expiry(&parsed))
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use quorate_conf::ListenerTls;
+use quorate_model::ids::Timestamp;
 use rustls::ServerConfig;
 use rustls::time_provider::TimeProvider;
 use rustls_pki_types::{CertificateDer, UnixTime};
@@ -103,6 +104,22 @@ impl ReloadableTls {
         let chain = chain.unwrap_or(&client.quic_certificates);
         let authorities = Arc::clone(&self.authorities.lock());
         authorities.above(chain, self.now()?)
+    }
+
+    /// From when the CAs in force will refuse the client. `chain` is what it has sent over TCP.
+    /// This verifies signatures only if a sent CA expires before the client's certificate.
+    pub fn expiry_of(
+        &self,
+        client: &ClientNames,
+        chain: Option<&[CertificateDer<'static>]>,
+    ) -> Option<Timestamp> {
+        let expires = client.expires?;
+        let Some(ca_expires) = client.ca_expires.filter(|time| *time < expires) else {
+            return Some(expires);
+        };
+        let chain = chain.unwrap_or(&client.quic_certificates);
+        let authorities = Arc::clone(&self.authorities.lock());
+        Some(authorities.valid_until(chain, ca_expires, expires))
     }
 
     pub(crate) fn now(&self) -> Option<UnixTime> {

@@ -825,7 +825,8 @@ impl ClaimHandler<'_> {
         let client = params.client_id.clone();
         let has_will = params.will.is_some();
         let account = self.shared.quotas.account(Holder::of(&identity));
-        let certificate_expiry = authorization::certificate_expiry(self.connections, key);
+        let certificate_expiry =
+            authorization::certificate_expiry(self.shared, self.connections, key);
         let expires = identity.expires(certificate_expiry);
         let expires = expires.map_or(MonotonicTime::NEVER, |time| self.shared.monotonic_at(time));
         // A delayed will is cancelled if the client resumes its session in time.

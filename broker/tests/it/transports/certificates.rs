@@ -496,6 +496,36 @@ fn expiry_of_an_intermediate_ca_disconnects_its_clients_on_every_transport() {
 }
 
 #[test]
+fn expiry_of_a_ca_that_a_client_sends_but_does_not_need_spares_it() {
+    /// Outlasts the client's own certificate.
+    const FOREVER_S: u64 = 100_000_000_000;
+    let ca = TestCa::generate();
+    let broker = TestBroker::with_listeners(vec![
+        stream_listener(Some(requiring_certificates(&ca)), None),
+        quic_listener(requiring_certificates(&ca)),
+    ]);
+    let [tls, quic] = [0, 1].map(|index: usize| broker.broker().addresses()[index]);
+    let now = SystemTime::now();
+    broker.control_plane.stop_time_of_day(now);
+    let config = |name: &str, lifetimes_s: &[u64]| {
+        let expiries = lifetimes_s.iter().map(|&s| now + Duration::from_secs(s));
+        let identity = ca.issue_through_renewed_ca(name, &Vec::from_iter(expiries));
+        ca.client_config_with(&[&TLS13], Some(identity), &["mqtt"])
+    };
+    let mut over_tls = tls_connector(config("a", &[0, 1, 3_600])).client(tls, "a");
+    let renewed = config("b", &[0, FOREVER_S]);
+    let connection = QuicClient::open(quic, &renewed, TransportConfig::default()).unwrap();
+    let mut over_quic = connection.connect(&Connect::new(Version::V5, "b"));
+    let mut lapsed = tls_connector(config("c", &[0, 1])).client(tls, "c");
+    let mut never_renewed = tls_connector(config("d", &[1])).client(tls, "d");
+
+    lapsed.expect_disconnect(ReasonCode::NotAuthorized);
+    never_renewed.expect_disconnect(ReasonCode::NotAuthorized);
+    over_tls.expect_nothing_pending();
+    over_quic.expect_nothing_pending();
+}
+
+#[test]
 fn certificate_expires_by_the_clock_of_the_cluster() {
     let ca = TestCa::generate();
     let broker = tls_broker(requiring_certificates(&ca));
