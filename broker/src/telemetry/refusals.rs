@@ -156,6 +156,8 @@ struct Records {
     logins: Incidents<(u64, IpAddr), RefusalCause>,
     /// The connections that presented no client ID.
     handshakes: Incidents<IpAddr, RefusalCause>,
+    /// Mostly health checks, which must not displace `handshakes`.
+    unused_tls: Incidents<IpAddr, ()>,
 }
 
 /// The refusals of one cause.
@@ -232,14 +234,18 @@ impl Refusals {
     /// then, but health checks do the same, so this is only evidence for a diagnosis.
     pub(crate) fn record_unused_tls(&self, address: IpAddr) {
         let address = address.to_canonical();
-        let detail = "TLS: the client left right after the handshake; it may not accept the \
-                      listener's certificate, or be a health check";
-        let key = (address, RefusalCause::TlsHandshake);
-        let occurrence = Occurrence::once("", detail);
+        let occurrence = Occurrence::times(1);
         let mut records = self.records.lock();
         records
-            .handshakes
-            .record(key, (address, None), occurrence, Instant::now());
+            .unused_tls
+            .record((address, ()), (address, None), occurrence, Instant::now());
+    }
+
+    /// The connections from `address` that were closed right after their TLS handshake.
+    pub fn unused_tls(&self, address: IpAddr) -> Option<Incident> {
+        let records = self.records.lock();
+        let (_, incident) = records.unused_tls.select(&(address..=address)).pop()?;
+        Some(incident.clone())
     }
 
     /// The latest refusals of the client ID, by cause and address.
@@ -368,5 +374,18 @@ mod tests {
         }
         let count = |tenant| refusals.newest(TenantId::new(tenant), None, 9).len();
         assert_eq!([0, 1, 2].map(count), [2, 1, 0]);
+    }
+
+    #[test]
+    fn tls_health_check_is_not_a_failed_handshake() {
+        let refusals = Refusals::default();
+        let balancer = IpAddr::from([10, 0, 0, 1]);
+        refusals.record_unused_tls(balancer);
+        assert!(refusals.failed_handshakes(&[]).is_empty());
+        let refusal = Refusal::before_connect(RefusalCause::TlsHandshake, &"detail");
+        refusals.record(balancer, refusal, MonotonicTime::from_millis(0));
+        refusals.record_unused_tls(balancer);
+        let failed = refusals.failed_handshakes(&[balancer]);
+        assert_eq!((failed.len(), failed[0].1.count), (1, 1));
     }
 }

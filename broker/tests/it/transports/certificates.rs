@@ -324,7 +324,9 @@ fn leaving_right_after_the_handshake_is_evidence_but_no_refusal() {
         stream.sock.shutdown(Shutdown::Write).unwrap();
         stream.sock.read_to_end(&mut Vec::new()).unwrap();
         let metrics = broker.broker().metrics();
-        assert_eq!(metrics.refusals.failed_handshakes(&[]).len(), expected);
+        let address = stream.sock.local_addr().unwrap().ip();
+        let unused = metrics.refusals.unused_tls(address);
+        assert_eq!(unused.map_or(0, |incident| incident.count), expected);
         assert!(metrics.refusals.totals().contains(&("tls_handshake", 0)));
     }
 }

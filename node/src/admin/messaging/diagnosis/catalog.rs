@@ -320,6 +320,16 @@ pub(super) fn backlog_loss(cause: DropCause) -> Finding {
     finding(name, Critical, summary, action)
 }
 
+pub(super) fn unused_tls() -> Finding {
+    finding(
+        "unused_tls",
+        Warning,
+        "A connection was closed right after its TLS handshake",
+        "Check that the device accepts the listener's certificate and its host name. If the \
+         address is a load balancer's, these may be its health checks.",
+    )
+}
+
 pub(super) fn not_forwarded() -> Finding {
     finding(
         "not_forwarded",

@@ -127,6 +127,11 @@ impl Evidence {
         let nodes = self.nodes.iter();
         let mut all: Vec<_> = nodes.flat_map(|(_, records)| &records.failures).collect();
         all.extend(self.not_forwarded());
+        // Health checks look the same, and a client's known address may be its load balancer's.
+        if self.is_address_given {
+            let nodes = self.nodes.iter();
+            all.extend(nodes.flat_map(|(_, records)| &records.unused_tls));
+        }
         all.sort_by(|(_, a), (_, b)| last_time(b).cmp(last_time(a)));
         let mut combined: Vec<(Stage, Finding)> = Vec::new();
         for (stage, failure) in all {
@@ -616,6 +621,17 @@ mod tests {
         assert_eq!(severity(&evidence), Warning);
         evidence.is_address_given = true;
         assert_eq!(severity(&evidence), Critical);
+    }
+
+    #[test]
+    fn unused_tls_is_reported_only_for_a_given_address() {
+        let mut evidence = failed_at(Stage::Handshake, &[NOW]);
+        let records = &mut evidence.nodes[0].1;
+        records.unused_tls.append(&mut records.failures);
+        evidence.addresses.push(IpAddr::from([10, 0, 0, 1]));
+        assert!(evidence.failures().is_empty());
+        evidence.is_address_given = true;
+        assert_eq!(evidence.failures().len(), 1);
     }
 
     #[test]

@@ -24,6 +24,9 @@ pub(in crate::admin) struct NodeRecords {
     /// The tenant's messages that were dropped on the way to another node, by that node's name.
     #[serde(default)]
     pub(super) not_forwarded: BTreeMap<String, (Stage, Finding)>,
+    /// The TLS connections from the client's addresses that were closed without any data.
+    #[serde(default)]
+    pub(super) unused_tls: Vec<(Stage, Finding)>,
     /// What holds up the client's connection now; `None` unless it is connected to this node.
     pub(super) conditions: Option<Vec<Finding>>,
     pub(super) has_overflowed: bool,
@@ -90,6 +93,12 @@ pub(in crate::admin) async fn local_records(
     if tenant.is_default() {
         for (cause, incident) in refusals.failed_handshakes(addresses) {
             add(Stage::Handshake, catalog::refusal(cause), incident);
+        }
+        for &address in addresses {
+            if let Some(incident) = refusals.unused_tls(address) {
+                let finding = with_incident(node, catalog::unused_tls(), incident);
+                records.unused_tls.push((Stage::Handshake, finding));
+            }
         }
     }
     for (cause, incident) in refusals.refused_logins(&client) {
