@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
@@ -428,6 +429,34 @@ fn group_that_loses_a_message_has_all_members_disconnected() {
         member.expect_message("t", b"x");
         member.expect_disconnect(ReasonCode::QuotaExceeded);
     }
+}
+
+#[test]
+fn oversized_message_for_a_full_member_disconnects_no_other() {
+    const LARGE: &[u8] = &[7; 2_000];
+    let broker = TestBroker::with_config(|config| {
+        config.broker.threads = NonZeroU16::new(1);
+        config.mqtt.max_inflight = Some(NonZeroU16::MIN);
+        config.mqtt.max_queue_messages = 1;
+    });
+    let mut connect = Connect::new(Version::V5, "small");
+    connect.maximum_packet_size = NonZeroU32::new(1_000);
+    let mut small = broker.subscriber_with(&connect, "$share/g/t", QoS::AtLeastOnce);
+    let mut full = broker.subscriber(Version::V5, "full", "$share/g/t", QoS::AtLeastOnce);
+    let mut publisher = broker.client(Version::V5, "publisher");
+    // A member holds one message in flight and four in its queue, including its reserve.
+    for _ in 0..5 + 1 {
+        publisher.publish_for_reason(&message("t", QoS::AtLeastOnce, LARGE));
+    }
+    let dropped = &broker.broker().metrics().dropped_queue_full;
+    wait_until(|| dropped.load(Ordering::Relaxed) > 0);
+    full.expect_message("t", LARGE);
+    full.expect_disconnect(ReasonCode::QuotaExceeded);
+
+    publisher.publish_for_reason(&message("t", QoS::AtLeastOnce, b"x"));
+    small.expect_and_ack("t", b"x");
+    small.expect_nothing_pending();
+    assert_eq!(dropped.load(Ordering::Relaxed), 1);
 }
 
 /// Packets pipelined behind CONNECT exhaust the rate limit. Reading must resume after the

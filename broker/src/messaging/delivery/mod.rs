@@ -369,8 +369,13 @@ impl DeliveryHandler<'_> {
         }
         let is_reliable = message.meta.qos.min(target.qos) != QoS::AtMostOnce;
         if outcome == DeliveryOutcome::Dropped(DropReason::QueueFull) && is_reliable {
-            let reason = RedispatchReason::QueueFull {
-                attempts: target.attempts + 1,
+            let attempts = target.attempts + 1;
+            let reason = match target.min_packet_bytes {
+                Some(bytes) => RedispatchReason::TooLarge {
+                    attempts,
+                    min_packet_bytes: bytes.get() as usize,
+                },
+                None => RedispatchReason::QueueFull { attempts },
             };
             if self.try_other_member(message, &target, reason) {
                 return;
@@ -381,9 +386,10 @@ impl DeliveryHandler<'_> {
                     target.attempts = MAX_MEMBER_ATTEMPTS;
                     return self.deliver(message, target);
                 }
-                Some(group) => self.disconnect_group(group),
+                // Members for which the message is too large may well be keeping up.
+                Some(group) if target.min_packet_bytes.is_none() => self.disconnect_group(group),
                 // Ending the session now would invalidate the message's list of recipients.
-                None => self
+                Some(_) | None => self
                     .delivery
                     .overflowed
                     .push(self.sessions.handle(target.session)),

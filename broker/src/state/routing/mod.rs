@@ -704,6 +704,7 @@ impl Router {
         // Record on the new target how many members have been tried, so that retries are bounded.
         for target in recipients.all_targets_mut() {
             target.attempts = reason.attempts();
+            target.min_packet_bytes = reason.min_packet_bytes();
         }
     }
 

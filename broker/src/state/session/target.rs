@@ -24,6 +24,8 @@ pub(crate) struct Target {
     pub(crate) is_logged: bool,
     /// How many members of the shared subscription have already failed to take the message.
     pub(crate) attempts: u8,
+    /// The Maximum Packet Size that a member needs, once one has found the message too large.
+    pub(crate) min_packet_bytes: Option<NonZeroU32>,
 }
 
 impl Target {
@@ -43,6 +45,7 @@ impl Target {
             source: DeliverySource::Live,
             is_logged: false,
             attempts: 0,
+            min_packet_bytes: None,
         }
     }
 
