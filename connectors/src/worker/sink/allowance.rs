@@ -1,4 +1,4 @@
-//! Limits the rate at which each publisher may cause some kind of work.
+//! Limits the rate at which each client, and each sender, may cause some kind of work.
 //!
 //! The time is that at which the messages were stored, so working off a backlog uses up no more
 //! than keeping pace would have.
@@ -10,9 +10,17 @@ use quorate_model::ids::Timestamp;
 /// Further publishers are not charged, because refusing them would hit bystanders.
 const MAX_DEBTORS: usize = 16 * 1_024;
 
-/// A token bucket for each publisher.
+/// A new client ID has a new allowance, but stays within that of its sender: its principal and
+/// address. A sender can also be a fleet behind a proxy, so it gets more than one client can use.
 #[derive(Clone)]
 pub(super) struct Allowances {
+    pub(super) clients: Buckets,
+    pub(super) senders: Buckets,
+}
+
+/// A token bucket for each publisher.
+#[derive(Clone)]
+pub(super) struct Buckets {
     per_millisecond: u64,
     burst: u64,
     /// What a publisher has earned since time 0.
@@ -22,6 +30,20 @@ pub(super) struct Allowances {
 }
 
 impl Allowances {
+    /// Ignores a time that is earlier than a previous one.
+    pub(super) fn advance(&mut self, time: Timestamp) {
+        self.clients.advance(time);
+        self.senders.advance(time);
+    }
+
+    /// Visits all debtors.
+    pub(super) fn forget_repaid(&mut self) {
+        self.clients.forget_repaid();
+        self.senders.forget_repaid();
+    }
+}
+
+impl Buckets {
     pub(super) const fn new(per_millisecond: u64, burst: u64) -> Self {
         Self {
             per_millisecond,
@@ -31,7 +53,6 @@ impl Allowances {
         }
     }
 
-    /// Ignores a time that is earlier than a previous one.
     pub(super) fn advance(&mut self, time: Timestamp) {
         let earned = time.get().saturating_mul(self.per_millisecond);
         self.earned = self.earned.max(earned);
@@ -50,7 +71,6 @@ impl Allowances {
         }
     }
 
-    /// Visits all debtors.
     pub(super) fn forget_repaid(&mut self) {
         let earned = self.earned;
         self.repaid_at.retain(|_, at| *at > earned);

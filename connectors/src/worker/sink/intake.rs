@@ -14,7 +14,7 @@ use quorate_model::message_log::objects::{ObjectOutcomes, SinkBatch};
 use quorate_model::message_log::{FetchedMessage, MessageBatch, Record};
 use tokio::time::Instant;
 
-use super::allowance::Allowances;
+use super::allowance::{Allowances, Buckets};
 use super::attempt::{Evaluator, has_filter};
 use super::lookahead::Standing;
 use super::outcomes::publisher;
@@ -34,6 +34,8 @@ const MAX_LOADED_RETRIES: usize = 4_096;
 /// The work that screening may take for one publisher: a quarter of a CPU, after about 32 ms.
 const WORK_PER_MILLISECOND: u64 = 256 << 10;
 const BURST_WORK: u64 = 32 << 20;
+/// A sender gets this many times as much.
+const SENDER_MULTIPLE: u64 = 2;
 /// This much of each message's work is not charged, because reading it costs about as much.
 const FREE_WORK: usize = 8 << 10;
 const MAX_UNSCREENED_PUBLISHERS: usize = 1_024;
@@ -70,9 +72,9 @@ pub(super) struct Intake<'a> {
     loaded_retries: BTreeSet<Offset>,
     screened: Screened,
     allowances: Allowances,
-    /// The latest message of each publisher that has exceeded its allowance. Later reads do not
-    /// apply the rule up to there either, or they would take the time from the scan.
-    unscreened: BTreeMap<LaneKey, Offset>,
+    /// The latest message of each publisher or sender that has exceeded its allowance. Later reads
+    /// do not apply the rule up to there either, or they would take the time from the scan.
+    unscreened: BTreeMap<u64, Offset>,
 }
 
 impl<'a> Intake<'a> {
@@ -87,7 +89,13 @@ impl<'a> Intake<'a> {
             next_sweep: Instant::now() + MAX_HEALTHY_LAG,
             loaded_retries: BTreeSet::new(),
             screened: Screened::default(),
-            allowances: Allowances::new(WORK_PER_MILLISECOND, BURST_WORK),
+            allowances: Allowances {
+                clients: Buckets::new(WORK_PER_MILLISECOND, BURST_WORK),
+                senders: Buckets::new(
+                    SENDER_MULTIPLE * WORK_PER_MILLISECOND,
+                    SENDER_MULTIPLE * BURST_WORK,
+                ),
+            },
             unscreened: BTreeMap::new(),
         }
     }
@@ -271,7 +279,7 @@ impl<'a> Intake<'a> {
     }
 
     /// The outcome of a message that need not wait for the target. All publishers wait for this, so
-    /// the rule is left to the request if the publisher is resting or has used up its allowance.
+    /// the rule is left to the request if the publisher is resting, or an allowance is used up.
     fn screen(
         &mut self,
         evaluator: &Evaluator<'_>,
@@ -285,10 +293,11 @@ impl<'a> Intake<'a> {
             return None;
         }
         let effort = self.reader.effort;
-        let key = publisher(stored);
-        let latest_unscreened = self.unscreened.get(&key).copied();
-        let was_left_out = latest_unscreened.is_some_and(|latest| stored.offset <= latest);
-        if was_left_out || effort.rest_of(key).is_some() {
+        let client = publisher(stored);
+        let sender = sender(stored);
+        let was_left_out =
+            self.was_left_out(client, stored.offset) || self.was_left_out(sender, stored.offset);
+        if was_left_out || effort.rest_of(client).is_some() {
             return None;
         }
         if stored.offset < self.swept {
@@ -296,17 +305,31 @@ impl<'a> Intake<'a> {
             return evaluator.screen_by_rule(stored, edition);
         }
         self.allowances.advance(stored.time);
-        if !self.allowances.has_room(key) {
-            if latest_unscreened.is_some() || self.unscreened.len() < MAX_UNSCREENED_PUBLISHERS {
-                self.unscreened.insert(key, stored.offset);
-            }
+        if !self.allowances.senders.has_room(sender) {
+            self.leave_out(sender, stored.offset);
+            return None;
+        }
+        if !self.allowances.clients.has_room(client) {
+            self.leave_out(client, stored.offset);
             return None;
         }
         let (outcome, work) = effort.measure(|| evaluator.screen_by_rule(stored, edition));
         if work > FREE_WORK {
-            self.allowances.charge(key, work - FREE_WORK);
+            self.allowances.clients.charge(client, work - FREE_WORK);
+            self.allowances.senders.charge(sender, work - FREE_WORK);
         }
         outcome
+    }
+
+    fn was_left_out(&self, key: u64, offset: Offset) -> bool {
+        let latest = self.unscreened.get(&key);
+        latest.is_some_and(|latest| offset <= *latest)
+    }
+
+    fn leave_out(&mut self, key: u64, offset: Offset) {
+        if self.unscreened.len() < MAX_UNSCREENED_PUBLISHERS || self.unscreened.contains_key(&key) {
+            self.unscreened.insert(key, offset);
+        }
     }
 
     fn settle_if_excluded(&mut self, evaluator: &Evaluator<'_>, stored: &FetchedMessage<'_>) {

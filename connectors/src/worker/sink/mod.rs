@@ -5,7 +5,7 @@
 //! - `attempt`, `reader`: one request to the target, and one to the object shard.
 //! - `births`: the Sparkplug births that name the metrics of messages.
 //! - `effort`: how workers and publishers share the time that rules take.
-//! - `allowance`: the rate at which a publisher may cause work.
+//! - `allowance`: the rate at which a client, or a sender, may cause work.
 //! - `scheduler`: what to send next, and what follows from a response.
 //! - `outcomes`: what the next checkpoint commits.
 //! - `window`: the unsettled messages, by publisher.

@@ -425,6 +425,34 @@ async fn flood_is_not_filtered_before_other_publishers_are_served() {
     assert_eq!(rig.totals(), (PAIRS + 1, 0));
 }
 
+/// No client ID exceeds its own allowance.
+#[tokio::test(start_paused = true)]
+async fn flood_under_many_client_ids_is_not_filtered_before_other_addresses_are_served() {
+    const IDS: u64 = 8;
+    const ROUNDS: u64 = 500;
+    const BYSTANDER: u32 = 100;
+    let rule = Some(r#"SELECT * FROM "t" WHERE pad('', 28000) <> '' AND payload.n > 0"#);
+    let rig = Rig::new(Setup { rule, ..SINGLE });
+    for _ in 0..ROUNDS {
+        rig.publish(IDS, IDS, GOOD);
+        rig.publish(IDS, IDS, EXCLUDED);
+    }
+    let good = rig.publish_remotely(BYSTANDER);
+    rig.run(async {
+        wait(1).await;
+        assert!(rig.has_accepted(good));
+        let skipped = rig.status.lock().skipped;
+        assert!(skipped < IDS * ROUNDS * 3 / 4, "{skipped}");
+
+        // The other address still has its allowance, so this needs no request.
+        rig.shard().append(BYSTANDER.into(), HANGING);
+        let excluded = rig.shard().append(BYSTANDER.into(), EXCLUDED);
+        wait(4).await;
+        assert!(rig.shard().acked.contains_key(&excluded));
+    })
+    .await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn concurrency_grows_for_a_distant_target() {
     let rig = Rig::new(SINGLE);

@@ -13,7 +13,7 @@ use quorate_model::tenant;
 use quorate_rules::sparkplug::{self, Aliases, Kind, Topic};
 
 use super::{Histories, checks_seq};
-use crate::worker::sink::allowance::Allowances;
+use crate::worker::sink::allowance::Buckets;
 
 /// A command ends with the event that reaches this size, including the metrics that it omits.
 const COMMAND_BYTES: usize = 256 * 1024;
@@ -24,7 +24,7 @@ pub(super) struct NodeEvents<'a> {
     tenant: TenantId,
     checks_seq: bool,
     partition: u8,
-    allowances: &'a mut Allowances,
+    allowances: &'a mut Buckets,
     /// After the last message that was added, and the time of that.
     mark: BirthMark,
     time: Timestamp,
@@ -56,7 +56,7 @@ impl<'a> NodeEvents<'a> {
         sink: &Object,
         partition: u8,
         mark: BirthMark,
-        allowances: &'a mut Allowances,
+        allowances: &'a mut Buckets,
     ) -> Self {
         Self {
             tenant: sink.name.tenant(),

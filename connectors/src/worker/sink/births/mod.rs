@@ -27,7 +27,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep};
 
 use self::events::{NodeEvents, birth_topic};
-use super::allowance::Allowances;
+use super::allowance::Buckets;
 use crate::contract::Unavailable;
 use crate::settings::{SPARKPLUG_SEQ, Share};
 use crate::worker::birth_store::BirthStore;
@@ -60,7 +60,7 @@ struct Renewal {
     mark: Option<BirthMark>,
     warned: Option<Instant>,
     /// By client, as of the mark.
-    allowances: Allowances,
+    allowances: Buckets,
 }
 
 /// A parsed [`BirthHistory`].
@@ -86,7 +86,7 @@ impl Births {
                 revision: Revision::default(),
                 mark: None,
                 warned: None,
-                allowances: Allowances::new(BYTES_PER_MILLISECOND, BURST_BYTES),
+                allowances: Buckets::new(BYTES_PER_MILLISECOND, BURST_BYTES),
             }),
         }
     }
