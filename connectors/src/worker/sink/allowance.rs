@@ -53,7 +53,7 @@ impl Buckets {
         }
     }
 
-    pub(super) fn advance(&mut self, time: Timestamp) {
+    fn advance(&mut self, time: Timestamp) {
         let earned = time.get().saturating_mul(self.per_millisecond);
         self.earned = self.earned.max(earned);
     }
@@ -71,7 +71,7 @@ impl Buckets {
         }
     }
 
-    pub(super) fn forget_repaid(&mut self) {
+    fn forget_repaid(&mut self) {
         let earned = self.earned;
         self.repaid_at.retain(|_, at| *at > earned);
     }

@@ -62,7 +62,7 @@ pub struct Birth {
     pub topic: String,
     /// The names, aliases and types, in a format of the worker. Empty if there are none.
     pub metrics: Vec<u8>,
-    /// Stands for `metrics`: the hash of the topic's last version in this partition.
+    /// Stands for `metrics`: the hash of one of the topic's versions in this partition.
     pub repeats: Option<u64>,
     pub payer: BirthPayer,
 }

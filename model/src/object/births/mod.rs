@@ -147,8 +147,9 @@ impl BirthTables {
                 continue;
             };
             let key = BirthKey::new(sink, &birth.topic, partition);
-            let last = self.histories.get(&key)?.versions.last();
-            birth.metrics = last.filter(|last| last.hash == hash)?.metrics.to_vec();
+            let mut versions = self.histories.get(&key)?.versions.iter();
+            let repeated = versions.rfind(|version| version.hash == hash)?;
+            birth.metrics = repeated.metrics.to_vec();
         }
         Some(events)
     }

@@ -8,12 +8,12 @@ use quorate_model::message_log::{FetchedMessage, Record};
 use quorate_model::object::{
     Birth, BirthMark, BirthPayer, BirthVersion, NodeEvent, NodeEventKind, Object,
 };
-use quorate_model::stable_hash::stable_hash;
+use quorate_model::stable_hash::{AddressHash, stable_hash};
 use quorate_model::tenant;
 use quorate_rules::sparkplug::{self, Aliases, Kind, Topic};
 
 use super::{Histories, checks_seq};
-use crate::worker::sink::allowance::Buckets;
+use crate::worker::sink::allowance::Allowances;
 
 /// A command ends with the event that reaches this size, including the metrics that it omits.
 const COMMAND_BYTES: usize = 256 * 1024;
@@ -24,7 +24,7 @@ pub(super) struct NodeEvents<'a> {
     tenant: TenantId,
     checks_seq: bool,
     partition: u8,
-    allowances: &'a mut Buckets,
+    allowances: &'a mut Allowances,
     /// After the last message that was added, and the time of that.
     mark: BirthMark,
     time: Timestamp,
@@ -56,7 +56,7 @@ impl<'a> NodeEvents<'a> {
         sink: &Object,
         partition: u8,
         mark: BirthMark,
-        allowances: &'a mut Buckets,
+        allowances: &'a mut Allowances,
     ) -> Self {
         Self {
             tenant: sink.name.tenant(),
@@ -115,19 +115,43 @@ impl<'a> NodeEvents<'a> {
         let client = record.author.client_key();
         if let NodeEventKind::Data { births, .. } = &mut event.kind {
             births.retain(|topic| stored.contains_key(topic.as_str()) || self.born.contains(topic));
-        } else if self.allowances.has_room(client) {
+        } else if self.allowances.clients.has_room(client) {
             if let Some(birth) = event.birth_mut() {
-                self.bytes += omit_stored_metrics(birth, stored, self.partition);
+                self.omit_metrics(birth, Record::address_of(message.body), stored);
                 self.born.insert(birth.topic.clone());
                 self.muted.remove(&event.node);
             }
-            self.allowances.charge(client, event.bytes());
+            self.allowances.clients.charge(client, event.bytes());
         } else if is_known && self.muted.insert(event.node.clone()) {
             event.kind = self.end_of_chain(&event.node, &record);
         } else {
             return;
         }
         self.push(event);
+    }
+
+    /// Refers to a stored version, if the birth repeats that. Only other metrics count against the
+    /// sender, so that a fleet behind a proxy can be reborn any number of times.
+    fn omit_metrics(&mut self, birth: &mut Birth, address: AddressHash, stored: &Histories) {
+        let by_partition = stored.get(birth.topic.as_str());
+        let history = by_partition.and_then(|histories| histories.get(&self.partition));
+        let hash = BirthVersion::hash_of(&birth.metrics);
+        let bytes = birth.metrics.len();
+        let sender = address.key_in(birth.payer.holder);
+        if let Some(history) = history.filter(|history| history.is_repeated_by(hash)) {
+            birth.repeats = Some(hash);
+            birth.metrics = Vec::new();
+            self.bytes += bytes;
+            if history.has_ended() {
+                // The cores add a version, which the workers load.
+                self.allowances.clients.charge(birth.payer.client, bytes);
+            }
+        } else if self.allowances.senders.has_room(sender) {
+            self.allowances.senders.charge(sender, bytes);
+        } else {
+            // It still ends its predecessor.
+            birth.metrics = Vec::new();
+        }
     }
 
     fn push(&mut self, event: NodeEvent) {
@@ -237,20 +261,6 @@ fn has_births(stored: &Histories, node: &str) -> bool {
     let from = (Bound::Included(devices.as_str()), Bound::Unbounded);
     let first = stored.range::<str, _>(from).next();
     first.is_some_and(|(topic, _)| topic.starts_with(devices.as_str()))
-}
-
-/// Refers to the topic's last version, if the birth repeats that. Returns the bytes that it saves.
-fn omit_stored_metrics(birth: &mut Birth, stored: &Histories, partition: u8) -> usize {
-    let by_partition = stored.get(birth.topic.as_str());
-    let history = by_partition.and_then(|histories| histories.get(&partition));
-    let Some(last) = history.and_then(|history| history.versions.last()) else {
-        return 0;
-    };
-    if last.hash != BirthVersion::hash_of(&birth.metrics) {
-        return 0;
-    }
-    birth.repeats = Some(last.hash);
-    std::mem::take(&mut birth.metrics).len()
 }
 
 const fn is_storable(topic: &str) -> bool {

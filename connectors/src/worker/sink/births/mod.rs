@@ -27,7 +27,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep};
 
 use self::events::{NodeEvents, birth_topic};
-use super::allowance::Buckets;
+use super::allowance::{Allowances, Buckets};
 use crate::contract::Unavailable;
 use crate::settings::{SPARKPLUG_SEQ, Share};
 use crate::worker::birth_store::BirthStore;
@@ -42,6 +42,10 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// much as it can store.
 const BYTES_PER_MILLISECOND: u64 = 64;
 const BURST_BYTES: u64 = 48 << 20;
+/// The same for the new metrics of one sender. After one client's burst, a fleet behind the same
+/// proxy can still fill the sink at once.
+const SENDER_BYTES_PER_MILLISECOND: u64 = 8 * BYTES_PER_MILLISECOND;
+const SENDER_BURST_BYTES: u64 = BURST_BYTES + (32 << 20);
 
 /// By topic and partition.
 type Histories = BTreeMap<Arc<str>, BTreeMap<u8, History>>;
@@ -59,8 +63,8 @@ struct Renewal {
     /// The cache is right for all messages before this mark. `None` before the first renewal.
     mark: Option<BirthMark>,
     warned: Option<Instant>,
-    /// By client, as of the mark.
-    allowances: Buckets,
+    /// As of the mark.
+    allowances: Allowances,
 }
 
 /// A parsed [`BirthHistory`].
@@ -86,7 +90,10 @@ impl Births {
                 revision: Revision::default(),
                 mark: None,
                 warned: None,
-                allowances: Buckets::new(BYTES_PER_MILLISECOND, BURST_BYTES),
+                allowances: Allowances {
+                    clients: Buckets::new(BYTES_PER_MILLISECOND, BURST_BYTES),
+                    senders: Buckets::new(SENDER_BYTES_PER_MILLISECOND, SENDER_BURST_BYTES),
+                },
             }),
         }
     }
@@ -352,6 +359,13 @@ impl Renewal {
 }
 
 impl History {
+    /// Whether the last version has this hash, or else the last one with metrics.
+    fn is_repeated_by(&self, hash: u64) -> bool {
+        let mut versions = self.versions.iter();
+        let last = versions.rfind(|version| version.hash == hash || !version.aliases.is_empty());
+        last.is_some_and(|version| version.hash == hash)
+    }
+
     fn has_ended(&self) -> bool {
         let last = self.versions.last();
         last.is_none_or(|version| version.aliases.is_empty())

@@ -16,6 +16,7 @@ use quorate_model::object::{
     ObjectSpec,
 };
 use quorate_model::retained::QoS;
+use quorate_model::stable_hash::AddressHash;
 use quorate_model::tenant::TenantId;
 use quorate_rules::Value;
 use quorate_rules::sparkplug::decode;
@@ -94,6 +95,7 @@ struct Rig<'c> {
     /// The following messages have these.
     time: Timestamp,
     client: &'static str,
+    address: AddressHash,
     bd_seq: u8,
 }
 
@@ -112,6 +114,7 @@ impl<'c> Rig<'c> {
             end: 0,
             time: Timestamp::default(),
             client: "edge",
+            address: AddressHash(1),
             bd_seq: 0,
         }
     }
@@ -146,7 +149,7 @@ impl<'c> Rig<'c> {
                 payload: &payload,
             };
             if !line.starts_with('!') {
-                let message = (self.time, topic, record.to_bytes());
+                let message = (self.time, topic, record.to_bytes_with(Some(self.address)));
                 self.held.insert(self.end, message);
             }
             self.end += 1;
@@ -497,6 +500,46 @@ fn loop_of_births_costs_only_its_client_and_only_while_it_lasts() {
     rig.client = "flood";
     rig.time = Timestamp::new(60_000);
     assert_eq!(rig.deliver(&format!("NBIRTH/f 0 {large}, NDATA/f 1")), "x");
+}
+
+#[test]
+fn loop_of_births_under_changing_client_ids_costs_only_new_names_at_its_address() {
+    let cores = Cores::default();
+    let mut rig = Rig::new(&cores, Share::WHOLE);
+    rig.deliver("NBIRTH/n 0 n, DBIRTH/n/d 1 d");
+    let large = "x".repeat(1_000_000);
+    rig.publish(&format!("NBIRTH/f 0 a{large}, NBIRTH/f 0 b{large}"));
+    let births = std::mem::take(&mut rig.held);
+    rig.end -= 2;
+    for number in 0..45 {
+        let client = format!("flood{number}");
+        for (time, topic, body) in births.values() {
+            let mut record = Record::decode(body).unwrap();
+            record.author.client_id = Some(client.as_str());
+            let body = record.to_bytes_with(Some(rig.address));
+            rig.held.insert(rig.end, (*time, topic.clone(), body));
+            rig.end += 1;
+        }
+        rig.read();
+        rig.held.clear();
+    }
+    let bytes = cores.0.lock().event_bytes;
+    assert!(bytes < 86_000_000, "{bytes}");
+
+    // A node behind the same proxy keeps its names when it is reborn, also after a gap.
+    let rebirth = "NBIRTH/n 0 n, DBIRTH/n/d 1 d, NDATA/n 2, DDATA/n/d 3";
+    rig.deliver("NDEATH/n");
+    assert_eq!(rig.deliver(rebirth), "nd");
+    assert_eq!(rig.deliver("NDATA/n 9, DDATA/n/d 10"), "??");
+    assert_eq!(rig.deliver(rebirth), "nd");
+    // A birth that is left out ends its predecessor, and no other.
+    assert_eq!(rig.deliver("DBIRTH/n/d 4 e, DDATA/n/d 5, NDATA/n 6"), "?n");
+
+    rig.address = AddressHash(2);
+    assert_eq!(rig.deliver("NBIRTH/m 0 m, NDATA/m 1"), "m");
+    rig.address = AddressHash(1);
+    rig.time = Timestamp::new(10_000);
+    assert_eq!(rig.deliver("DBIRTH/n/d 7 e, DDATA/n/d 8"), "e");
 }
 
 #[test]
