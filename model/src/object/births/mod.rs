@@ -31,6 +31,9 @@ use crate::table::{Schema, Table};
 /// A page ends with the row that reaches this size.
 const PAGE_BYTES: usize = 512 * 1024;
 const PAGE_FORMAT: Format = Format::new(*b"QBTH", 1);
+/// Bounds the metrics that the hashes in one batch stand for. A worker's batch has less, unless it
+/// is forged or the hashes collide. The births beyond this get no metrics.
+const MAX_REPEATED_BYTES: usize = 2 * Birth::MAX_METRICS_BYTES;
 
 /// The revision, topic and partition of the history after which a page starts.
 pub type BirthCursor = (u64, String, u8);
@@ -142,6 +145,7 @@ impl BirthTables {
         let sink = batch.partition.object();
         let partition = batch.partition.partition_number();
         let mut events = batch.events.clone();
+        let mut room = MAX_REPEATED_BYTES;
         for birth in events.iter_mut().filter_map(NodeEvent::birth_mut) {
             let Some(hash) = birth.repeats.take() else {
                 continue;
@@ -149,7 +153,10 @@ impl BirthTables {
             let key = BirthKey::new(sink, &birth.topic, partition);
             let mut versions = self.histories.get(&key)?.versions.iter();
             let repeated = versions.rfind(|version| version.hash == hash)?;
-            birth.metrics = repeated.metrics.to_vec();
+            if repeated.metrics.len() <= room {
+                room -= repeated.metrics.len();
+                birth.metrics = repeated.metrics.to_vec();
+            }
         }
         Some(events)
     }
@@ -186,5 +193,53 @@ impl BirthTables {
     pub(crate) fn forget(&mut self, sink: ObjectId) {
         self.retain(sink, Revision::default(), |_| false);
         self.totals.remove(&sink);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{Offset, Timestamp};
+
+    fn batch_of(birth: &Birth, count: usize) -> BirthBatch {
+        let event = NodeEvent {
+            node: birth.topic.clone(),
+            offset: Offset::default(),
+            time: Timestamp::default(),
+            missed: 0,
+            seq: None,
+            kind: NodeEventKind::NodeBirth {
+                birth: birth.clone(),
+                session: 0,
+            },
+        };
+        BirthBatch {
+            partition: ObjectId::new(1),
+            rewinds: 0,
+            first_of_generation: 0,
+            from: Offset::default(),
+            to: BirthMark::default(),
+            time: Timestamp::default(),
+            events: vec![event; count],
+        }
+    }
+
+    #[test]
+    fn repeats_of_a_birth_expand_to_a_bounded_size() {
+        let mut birth = Birth {
+            topic: String::from("spBv1.0/g/NBIRTH/n"),
+            metrics: vec![1; Birth::MAX_METRICS_BYTES],
+            repeats: None,
+            payer: BirthPayer::default(),
+        };
+        let mut tables = BirthTables::default();
+        tables.record(&batch_of(&birth, 1), TenantId::DEFAULT, Revision::new(1));
+
+        birth.repeats = Some(BirthVersion::hash_of(&birth.metrics));
+        birth.metrics.clear();
+        let events = tables.with_repeated_metrics(&batch_of(&birth, 16)).unwrap();
+        assert!(events[0].bytes() > Birth::MAX_METRICS_BYTES);
+        let bytes: usize = events.iter().map(NodeEvent::bytes).sum();
+        assert!(bytes < 3 * Birth::MAX_METRICS_BYTES, "{bytes}");
     }
 }
