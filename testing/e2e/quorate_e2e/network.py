@@ -1,12 +1,15 @@
-"""Partitions, delay and bandwidth limits between the nodes of a cluster of `cluster.py`."""
+"""Partitions, delay and bandwidth limits between the nodes of `cluster.py`, and a TCP proxy."""
 
 import ctypes
+import select
 import selectors
 import socket
+import socketserver
 import subprocess
+import threading
 import time
 from collections import deque
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from itertools import permutations
 
@@ -63,6 +66,28 @@ class Relays:
         while self.delayed and self.delayed[0][0] <= time.monotonic():
             _, udp, data, address = self.delayed.popleft()
             udp.sendto(data, address)
+
+
+@contextmanager
+def proxied(port, alter):
+    """Yields the port of a proxy. `alter` returns the data to pass on, or `None` to disconnect."""
+
+    class Relay(socketserver.BaseRequestHandler):
+        def handle(self):
+            with socket.create_connection((HOST, port)) as broker, suppress(ConnectionError):
+                peers = {broker: self.request, self.request: broker}
+                while True:
+                    readable, _, _ = select.select(list(peers), [], [])
+                    data = alter(readable[0].recv(65536))
+                    if not data:
+                        return
+                    peers[readable[0]].sendall(data)
+
+    with socketserver.ThreadingTCPServer((HOST, 0), Relay) as proxy:
+        proxy.daemon_threads = True
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        yield proxy.server_address[1]
+        proxy.shutdown()
 
 
 def run(command):

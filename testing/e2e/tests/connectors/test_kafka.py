@@ -19,6 +19,7 @@ from confluent_kafka.admin import AclBinding, AdminClient, NewPartitions
 
 from quorate_e2e.cluster import HOST, wait_until
 from quorate_e2e.connectors import TIMEOUT_SECONDS, CommandFailed, Connector
+from quorate_e2e.network import proxied
 from quorate_e2e.rig import BINARY_PAYLOAD, numbered, payloads, single_node, stream_messages
 from quorate_e2e.servers import Kafka, java, run
 
@@ -461,6 +462,28 @@ def test_source_reports_a_lost_broker_and_reads_from_the_other(rig, pki):
     source.wait_for_worker(state="running")
     kafka.produce(rig.name, [{"value": "second", "partition": led_by[2]}])
     assert payloads(subscriber.receive(1)) == [b"second"]
+
+
+def test_source_completes_a_slow_fetch_without_failing(rig, kafka):
+    bytes_per_second = 30_000
+
+    def address(port):
+        return HOST.encode() + struct.pack(">i", port)
+
+    def slow_link(data):
+        time.sleep(len(data) / bytes_per_second)
+        # Makes the broker advertise the proxy.
+        return data.replace(address(kafka.port), address(proxy_port))
+
+    proxy_port = rig.cleanup.enter_context(proxied(kafka.port, slow_link))
+    create_topic(rig, kafka)
+    # Its fetch outlasts the pause between two checks of the leaders, and the timeout of one.
+    value = bytes(18 * bytes_per_second)
+    produce(rig, kafka, [value])
+    subscriber = rig.subscriber(rig.name)
+    source = rig.source(f"kafka://{HOST}:{proxy_port}/{rig.name}", start="earliest")
+    assert payloads(subscriber.receive(1)) == [value]
+    assert not source.worker()["last_error"]
 
 
 def test_source_passes_transaction_markers(rig, kafka):

@@ -1,39 +1,13 @@
 """The MQTT sink and source."""
 
 import re
-import select
-import socket
-import socketserver
-import threading
-from contextlib import contextmanager, suppress
 
 import pytest
 
 from quorate_e2e.cluster import HOST
+from quorate_e2e.network import proxied
 from quorate_e2e.rig import BINARY_PAYLOAD, numbered, payloads, stream_messages
 from quorate_e2e.servers import Mosquitto, Postgres
-
-
-@contextmanager
-def proxied(port, alter):
-    """Yields the port of a proxy. `alter` returns the data to pass on, or `None` to disconnect."""
-
-    class Relay(socketserver.BaseRequestHandler):
-        def handle(self):
-            with socket.create_connection((HOST, port)) as broker, suppress(ConnectionError):
-                peers = {broker: self.request, self.request: broker}
-                while True:
-                    readable, _, _ = select.select(list(peers), [], [])
-                    data = alter(readable[0].recv(65536))
-                    if not data:
-                        return
-                    peers[readable[0]].sendall(data)
-
-    with socketserver.ThreadingTCPServer((HOST, 0), Relay) as proxy:
-        proxy.daemon_threads = True
-        threading.Thread(target=proxy.serve_forever, daemon=True).start()
-        yield proxy.server_address[1]
-        proxy.shutdown()
 
 
 def disguised(port):

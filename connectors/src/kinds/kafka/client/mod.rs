@@ -4,7 +4,7 @@
 //! - `producer`: one idempotent producer, and what it knows about the topics.
 //! - `size_limits`: asks how large a topic's batches may be.
 //! - `source`: assigns the partitions, and keeps the position.
-//! - `leaders`: finds the partitions that a source cannot reach.
+//! - `monitor`: finds a source's unreachable and new partitions, on connections of its own.
 //! - `topic_id`: tells a topic from an earlier one of the same name.
 //! - `reader`: takes records from the consumer, on its thread.
 //! - `decompress`: bounds the memory of compressed batches.
@@ -13,7 +13,7 @@
 
 mod decompress;
 mod events;
-mod leaders;
+mod monitor;
 mod producer;
 mod reader;
 mod sink;
@@ -31,7 +31,7 @@ pub(super) use self::sink::new_sink;
 pub(super) use self::source::connect_source;
 use super::connection::Connection;
 
-/// How often new partitions are looked for.
+/// How often a client's metadata is refreshed.
 const METADATA_INTERVAL: Duration = Duration::from_secs(30);
 /// A lookup cannot be cancelled, so a client can outlive its worker by this long.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);

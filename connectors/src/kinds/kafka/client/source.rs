@@ -8,21 +8,18 @@ use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::KafkaResult;
 use rdkafka::{Offset, TopicPartitionList};
 use tokio::sync::mpsc;
-use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::{Instant, timeout};
 
 use super::events::Events;
-use super::leaders::check_leaders;
+use super::monitor::{Findings, Monitor};
 use super::reader::{Batch, Progress, Reader, Unverified};
 use super::thread::Polled;
-use super::topic_id::topic_id;
 use super::{LOOKUP_TIMEOUT, METADATA_INTERVAL, client_config, missing_topic};
 use crate::contract::{Attempt, Incoming, Source, Unavailable};
 use crate::kinds::kafka::position::{PartitionPosition, Position};
 use crate::kinds::kafka::{SourceConfig, Start};
 
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 struct KafkaSource {
     consumer: Polled<BaseConsumer<Events>>,
@@ -35,15 +32,9 @@ struct KafkaSource {
     assigned: usize,
     listed_at: Instant,
     commit_due: Option<Instant>,
-    leader_check: LeaderCheck,
+    monitor: Monitor,
     /// From the latest check.
     partial_outage: Option<Unavailable>,
-}
-
-/// It runs in the background, so that the reachable partitions do not wait for it.
-enum LeaderCheck {
-    Due(Instant),
-    Running(oneshot::Receiver<Result<(), Unavailable>>),
 }
 
 pub(in crate::kinds::kafka) fn connect_source(
@@ -68,6 +59,7 @@ pub(in crate::kinds::kafka) fn connect_source(
             .set("fetch.error.backoff.ms", "100");
         let events = Events::new(&config.connection)?;
         let create = move || properties.create_with_context(events);
+        let monitor = Monitor::start(&config.connection, config.position.topic.clone()).await?;
         let (sender, batches) = mpsc::channel(1);
         let unverified = Unverified::default();
         let reader = Reader::new(config.decoder, unverified.clone(), sender);
@@ -80,7 +72,7 @@ pub(in crate::kinds::kafka) fn connect_source(
             assigned: 0,
             listed_at: Instant::now(),
             commit_due: None,
-            leader_check: LeaderCheck::Due(Instant::now()),
+            monitor,
             partial_outage: None,
         };
         let count = source.list_partitions(config.start).await?;
@@ -108,9 +100,7 @@ impl KafkaSource {
         let lookup = self.call(move |client| client.fetch_metadata(Some(&topic), LOOKUP_TIMEOUT));
         let metadata = lookup.await?;
         self.listed_at = Instant::now();
-        self.consumer
-            .context()
-            .reserve_sockets(metadata.brokers().len())?;
+        self.reserve_sockets(metadata.brokers().len())?;
         let count = metadata
             .topics()
             .first()
@@ -118,18 +108,33 @@ impl KafkaSource {
         if count == 0 {
             return Err(Unavailable::new(missing_topic(&self.position.topic)));
         }
-        self.check_topic_id().await?;
+        let topic_id = self.monitor.fetch_topic_id().await?;
+        self.check_topic_id(topic_id)?;
         if count > self.position.partitions.len() {
             self.extend_position(count, start).await?;
         }
         Ok(count)
     }
 
-    /// Forgets the offsets if they belong to an earlier topic of the same name.
-    async fn check_topic_id(&mut self) -> Result<(), Unavailable> {
+    fn reserve_sockets(&self, brokers: usize) -> Result<(), Unavailable> {
+        self.consumer.context().reserve_sockets(brokers)?;
+        self.monitor.reserve_sockets(brokers)
+    }
+
+    /// Lets the consumer learn of new leaders. Does not wait for the response, which may be queued
+    /// behind a slow fetch. Unlike a request for offsets, this one closes no connection early.
+    fn refresh_metadata(&mut self) -> Result<(), Unavailable> {
+        self.listed_at = Instant::now();
         let topic = self.position.topic.clone();
-        let lookup = self.call(move |consumer| Ok(topic_id(consumer.client(), &topic)));
-        let Some(id) = lookup.await? else {
+        let lookup = self
+            .consumer
+            .call(move |client| client.fetch_metadata(Some(&topic), LOOKUP_TIMEOUT));
+        lookup.map(drop)
+    }
+
+    /// Forgets the offsets if they belong to an earlier topic of the same name.
+    fn check_topic_id(&mut self, id: Option<String>) -> Result<(), Unavailable> {
+        let Some(id) = id else {
             return Ok(());
         };
         let stored = self.position.topic_id.as_ref();
@@ -181,7 +186,6 @@ impl KafkaSource {
 
     /// Starts reading the partitions up to `count`, each at the record before its position.
     async fn assign(&mut self, count: usize) -> Result<(), Unavailable> {
-        // Also renews the offsets, which Kafka would otherwise expire.
         self.commit_due = Some(Instant::now());
         if count <= self.assigned {
             return Ok(());
@@ -212,40 +216,32 @@ impl KafkaSource {
         Ok(self.consumer.commit(&offsets, CommitMode::Async)?)
     }
 
-    /// Starts or finishes a check. Returns whether `partial_outage` has changed.
-    fn poll_leader_check(&mut self) -> Result<bool, Unavailable> {
-        let outage = match &mut self.leader_check {
-            LeaderCheck::Due(due) => {
-                if *due <= Instant::now() {
-                    let topic = self.position.topic.clone();
-                    let check = self
-                        .consumer
-                        .call(move |client| check_leaders(client, &topic))?;
-                    self.leader_check = LeaderCheck::Running(check);
-                }
-                return Ok(false);
-            }
-            LeaderCheck::Running(check) => match check.try_recv() {
-                Err(TryRecvError::Empty) => return Ok(false),
-                result => result?.err(),
-            },
-        };
-        self.leader_check = LeaderCheck::Due(Instant::now() + LEADER_CHECK_INTERVAL);
-        let has_changed = outage != self.partial_outage;
-        self.partial_outage = outage;
+    /// Returns whether `partial_outage` has changed.
+    async fn on_findings(&mut self, findings: Findings) -> Result<bool, Unavailable> {
+        self.reserve_sockets(findings.brokers)?;
+        self.check_topic_id(findings.topic_id)?;
+        if findings.partitions > self.assigned {
+            let count = self.list_partitions(Start::Earliest).await?;
+            self.assign(count).await?;
+        }
+        let has_changed = findings.outage != self.partial_outage;
+        self.partial_outage = findings.outage;
         Ok(has_changed)
     }
 
     async fn next_batch(&mut self) -> Result<Batch, Unavailable> {
         loop {
             if self.listed_at.elapsed() >= METADATA_INTERVAL {
-                let count = self.list_partitions(Start::Earliest).await?;
-                self.assign(count).await?;
+                self.refresh_metadata()?;
+                // Renews the offsets, which Kafka would otherwise expire.
+                self.commit_due = Some(Instant::now());
             }
             if self.commit_due.is_some_and(|due| due <= Instant::now()) {
                 self.commit()?;
             }
-            if self.poll_leader_check()? {
+            if let Some(findings) = self.monitor.poll()?
+                && self.on_findings(findings).await?
+            {
                 return Ok(Batch::default());
             }
             let receiving = timeout(COMMIT_INTERVAL, self.batches.recv());
@@ -262,6 +258,9 @@ impl Source for KafkaSource {
             let batch = self.next_batch().await?;
             for (partition, position) in batch.verified {
                 self.position.partitions[partition] = position;
+            }
+            for (partition, _) in &batch.progress {
+                self.monitor.on_record(*partition);
             }
             self.unacknowledged = batch.progress.into();
             Ok(batch.messages)

@@ -11,6 +11,9 @@ use super::events::Events;
 const TIMEOUT_MS: c_int = 2_000;
 
 /// Blocks. `None` if Kafka does not respond, lacks the topic, or is older than version 2.8.
+///
+/// The client must not log errors. If the response names another topic, librdkafka 2.16 loads a
+/// pointer from freed memory for its log message, and follows it unless that level is off.
 pub(super) fn topic_id(client: &Client<Events>, topic: &str) -> Option<String> {
     let name = CString::new(topic).ok()?;
     let mut names = [name.as_ptr()];
