@@ -323,6 +323,13 @@ impl Scheduler {
             }
         }
         if room != Room::Free && self.prefer_bystander() {
+            // Unproven lanes may hang too, and would then never leave a turn to retries and parts.
+            if self.turn == Turn::Repeated
+                && !self.window.has_ready(|lane| self.health.is_proven(lane))
+                && let Some(request) = self.repeat(now)
+            {
+                return self.start(request, now);
+            }
             if room == Room::Reserved {
                 limits.messages = 1;
             }

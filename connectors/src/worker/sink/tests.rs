@@ -679,6 +679,24 @@ async fn unanswered_requests_under_many_client_ids_leave_room_for_bystanders() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn unanswered_requests_from_many_addresses_leave_turns_for_a_split_batch() {
+    let rig = Rig::new(BATCHED);
+    let good = rig.shard().append(u64::MAX, GOOD);
+    rig.publish(1, 1, HANGING);
+    rig.run(async {
+        // Ends 2 s after their batch has timed out.
+        for publisher in 1..=64_u32 {
+            sleep(Duration::from_millis(500)).await;
+            let address = AddressHash(1 + publisher);
+            rig.shard().addresses.insert(publisher.into(), address);
+            rig.shard().append(publisher.into(), HANGING);
+        }
+        assert!(rig.has_accepted(good));
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn parked_lanes_outlast_an_outage() {
     for fault in [Fault::Ambiguous, Fault::Overloaded, Fault::Unavailable] {
         let rig = Rig::new(BATCHED);
