@@ -560,9 +560,12 @@ async fn reload(
         }
         confirm_limits(node, &limits).await.map(|()| reloaded)
     };
-    let reloaded = attempt
-        .await
-        .inspect_err(|problem| node.files.set_refused(CONFIG_FILE, problem))?;
+    let reloaded = attempt.await.inspect_err(|problem| {
+        let is_question = matches!(trigger, Trigger::Request) && problem.discards.is_some();
+        if !is_question {
+            node.files.set_refused(CONFIG_FILE, problem);
+        }
+    })?;
     node.files.set_applied(CONFIG_FILE);
     for warning in &reloaded.warnings {
         tracing::warn!("{warning}");

@@ -303,8 +303,18 @@ fn sighup_reloads_the_file() {
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     fs::write(&file, format!("listeners.tcp.extra.bind = '{address}'\n")).unwrap();
     node.cli("config reload").expect_success();
-    Client::open(address, Version::V5).connect(&Connect::new(Version::V5, "new"));
+    let mut client = Client::open(address, Version::V5);
+    client.connect(&Connect::new(Version::V5, "new"));
     wait_for_value("the alarm", false, || alarms().contains("is not in force"));
+
+    // Asking for a confirmation, as every `config reload --yes` may, is no refusal of the file.
+    fs::write(&file, "").unwrap();
+    let admin = node.admin_client();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let question = Problem::from(runtime.block_on(admin.reload_config()).unwrap_err());
+    assert!(question.discards.is_some(), "{question:?}");
+    assert!(!alarms().contains("is not in force"));
+    client.expect_nothing_pending();
 }
 
 #[test]
