@@ -130,6 +130,7 @@ def run(arguments):
             verdicts.append(play(trial, name))
             if spared:
                 samples.append(resources.measure(nodes, spared))
+                log(f"  memory of {spared.name}: {samples[-1][spared.name, 'memory MB']:.0f} MB")
     if samples:
         verdicts.append(judge_resources(samples, arguments.minutes))
     return worst(verdicts)
