@@ -158,6 +158,8 @@ pub(crate) fn tune_allocator(memory: Option<u64>) {
         // Below the 3 MB receive buffer of a QUIC endpoint, most of which is never touched if it is
         // mapped. Discovery opens an endpoint for each address that it probes.
         (libc::M_MMAP_THRESHOLD, 2 << 20),
+        // Each arena keeps this much at its end, even after `malloc_trim`. With 4 MB, a cluster
+        // needs about an eighth more CPU for large messages.
         (libc::M_TRIM_THRESHOLD, 32 << 20),
         (libc::M_ARENA_MAX, arenas as i32),
     ] {
