@@ -303,17 +303,33 @@ fn sighup_reloads_the_file() {
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     fs::write(&file, format!("listeners.tcp.extra.bind = '{address}'\n")).unwrap();
     node.cli("config reload").expect_success();
-    let mut client = Client::open(address, Version::V5);
-    client.connect(&Connect::new(Version::V5, "new"));
+    Client::open(address, Version::V5).connect(&Connect::new(Version::V5, "new"));
     wait_for_value("the alarm", false, || alarms().contains("is not in force"));
+}
 
-    // Asking for a confirmation, as every `config reload --yes` may, is no refusal of the file.
+/// Even `config reload --yes` first gets this question, in order to print it.
+#[test]
+fn reload_that_asks_for_confirmation_raises_no_alarm() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("quorate.toml");
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    fs::write(&file, format!("listeners.tcp.extra.bind = '{address}'\n")).unwrap();
+    let mut node = Node::new(directory.path(), "one");
+    node.config_file = Some(file.clone());
+    node.settings = Vec::new();
+    node.listen_mqtt();
+    node.start();
+    wait_serving(&node);
+    let mut client = connect_v5(address, "device");
+
     fs::write(&file, "").unwrap();
     let admin = node.admin_client();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let question = Problem::from(runtime.block_on(admin.reload_config()).unwrap_err());
     assert!(question.discards.is_some(), "{question:?}");
-    assert!(!alarms().contains("is not in force"));
+    // Alarms are cached, so only the first request is certain to show the present ones.
+    let alarms = node.cli("cluster alarms");
+    assert!(!alarms.expect_success().contains("is not in force"));
     client.expect_nothing_pending();
 }
 
