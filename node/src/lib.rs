@@ -10,7 +10,8 @@
 //! - `memory`: the node's memory limit and its use.
 //! - `live_config`: the configuration in force, which can change while the node runs.
 //! - `platform`: gives the node access to the real disk, UDP sockets and randomness.
-//! - `process`: the async runtime, signals, the open file limit and the memory allocator.
+//! - `process`: the async runtime, signals and the open file limit.
+//! - `allocator`: returns freed memory to the system.
 //! - `discovery`, `mqtt`: run the automatic search for cores, and the MQTT broker.
 //! - `admin`: the handlers of the admin API, including the health probes and metrics.
 //! - `watched_file`: applies the users and ACL rules of `access_file`, and the streams and queues
@@ -22,6 +23,7 @@
 
 mod access_file;
 mod admin;
+mod allocator;
 mod certificates;
 pub mod cli;
 mod config;

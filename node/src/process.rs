@@ -1,6 +1,4 @@
-//! Process-wide concerns: the async runtime, signals, the open file limit and glibc's allocator.
-
-use std::time::{Duration, Instant};
+//! Process-wide concerns: the async runtime, signals and the open file limit.
 
 use futures::FutureExt;
 use quorate_admin::MAX_CONNECTIONS;
@@ -142,55 +140,6 @@ pub(crate) fn admin_connection_limit(open_file_limit: Option<u64>) -> usize {
     let share = open_file_limit.map_or(usize::MAX, |limit| (limit / 16) as usize);
     share.clamp(4, MAX_CONNECTIONS)
 }
-
-/// Makes glibc reuse freed buffers, and starts the thread that periodically returns them to the
-/// system. Mapping each large message afresh would cost a page fault per 4 KiB, whereas glibc's own
-/// policy holds on to the memory of a past burst. `memory` is what the node may use.
-pub(crate) fn tune_allocator(memory: Option<u64>) {
-    const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
-    // What is freed in one arena is of no use to the threads of another. glibc would create eight
-    // arenas for each CPU, whatever the memory.
-    const MEMORY_PER_ARENA: u64 = 256 << 20;
-    let cpus = std::thread::available_parallelism().map_or(1, usize::from) as u64;
-    let arenas = (memory.unwrap_or(u64::MAX) / MEMORY_PER_ARENA).clamp(2, 8 * cpus);
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    for (parameter, value) in [
-        // Below the 3 MB receive buffer of a QUIC endpoint, most of which is never touched if it is
-        // mapped. Discovery opens an endpoint for each address that it probes.
-        (libc::M_MMAP_THRESHOLD, 2 << 20),
-        // Each arena keeps this much at its end, even after `malloc_trim`. With 4 MB, a cluster
-        // needs about an eighth more CPU for large messages.
-        (libc::M_TRIM_THRESHOLD, 32 << 20),
-        (libc::M_ARENA_MAX, arenas as i32),
-    ] {
-        // SAFETY: `mallopt` takes only integers and may be called at any time. If it rejects them,
-        // the defaults remain, which is harmless.
-        unsafe { libc::mallopt(parameter, value) };
-    }
-    let release = || loop {
-        let started = Instant::now();
-        release_free_memory();
-        // A large heap takes longer, during which other threads cannot allocate from it.
-        std::thread::sleep(RELEASE_INTERVAL.max(500 * started.elapsed()));
-    };
-    if let Err(error) = std::thread::Builder::new()
-        .name(String::from("allocator"))
-        .spawn(release)
-    {
-        tracing::warn!(%error, "freed memory will not be returned to the system");
-    }
-}
-
-/// Returns the free pages inside glibc's heaps to the system. On its own, glibc returns only the
-/// free space at the end of a heap.
-#[cfg(all(target_os = "linux", target_env = "gnu"))]
-pub(crate) fn release_free_memory() {
-    // SAFETY: `malloc_trim` takes only an integer, and locks each heap that it visits.
-    unsafe { libc::malloc_trim(0) };
-}
-
-#[cfg(not(all(target_os = "linux", target_env = "gnu")))]
-pub(crate) fn release_free_memory() {}
 
 pub(crate) fn threads() -> quorate_core::Threads {
     std::thread::available_parallelism().map_or(quorate_core::Threads::ONE, quorate_core::Threads)

@@ -42,7 +42,7 @@ use crate::mqtt::BrokerMetricsHandle;
 use crate::platform::{OsPlatform, random_seed};
 use crate::process::{NodeRuntimes, Signals};
 use crate::terminal::{Failure, Output, stderr};
-use crate::{config, logging, mqtt, pki, process, watched_file};
+use crate::{allocator, config, logging, mqtt, pki, process, watched_file};
 
 /// How long shutdown waits for in-flight admin requests.
 const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
@@ -80,7 +80,7 @@ pub(crate) fn run(args: &StartArgs, dir: Option<&Path>, output: &Output) -> Resu
     watched_file::check::<AccessFile>(config)?;
     watched_file::check::<DeclarationsFile>(config)?;
     set_private_umask();
-    process::tune_allocator(memory::for_quotas(config.node.max_memory));
+    allocator::tune(memory::for_quotas(config.node.max_memory));
     let open_files = process::raise_open_file_limit();
     tracing::debug!(?open_files, "open file limit set");
     if config.node.roles.is_core() {
@@ -414,7 +414,7 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         adjust_config: Box::new(move |core| CoreConfig {
             storage: Arc::clone(&storage),
             cluster: cluster.clone(),
-            release_free_memory: process::release_free_memory,
+            release_free_memory: allocator::release_free_memory,
             threads: process::threads(),
             ..core
         }),

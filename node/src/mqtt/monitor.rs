@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use quorate_broker::{Broker, MemoryUsage, Metrics, Monitor, Pressure};
 use quorate_conf::MemoryLimit;
 
+use crate::allocator;
 use crate::memory::MemoryMeter;
-use crate::process;
 
 /// Clients on a fast network can fill this much memory in a second.
 const FILLED_BYTES_PER_SECOND: u64 = 1 << 30;
@@ -65,7 +65,7 @@ fn run(mut monitor: Monitor, metrics: &Metrics, meter: Option<&MemoryMeter>, sto
         };
         if shed_now != shed_clients || is_release_due {
             let started_at = Instant::now();
-            process::release_free_memory();
+            allocator::release_free_memory();
             released_at = Instant::now();
             release_duration = released_at - started_at;
             shed_clients = shed_now;
