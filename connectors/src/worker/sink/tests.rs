@@ -956,6 +956,25 @@ async fn flood_of_dead_letters_needs_few_checkpoints_and_none_of_the_max_rate() 
     assert!(rig.shard().checkpoints <= 6);
 }
 
+/// The lane is deferred, and refilled before a checkpoint has committed its dead letters.
+#[tokio::test(start_paused = true)]
+async fn invalid_message_that_is_read_again_is_counted_once() {
+    const PAIRS: usize = 24;
+    let rig = Rig::new(Setup {
+        batch_size: 8,
+        ..FILTERED
+    });
+    let large = padded(GOOD, 50_000);
+    for _ in 0..PAIRS {
+        rig.publish(1, 1, large);
+        rig.publish(1, 1, UNPARSABLE);
+    }
+    rig.run(rig.drain_within(10)).await;
+    assert_eq!(rig.totals(), (PAIRS, PAIRS));
+    assert!(rig.shard().messages_read > 2 * PAIRS);
+    assert_eq!(rig.status.lock().rejected, PAIRS as u64);
+}
+
 #[tokio::test(start_paused = true)]
 async fn retry_keeps_its_time_when_the_clocks_are_set() {
     let rig = Rig::new(SINGLE);
