@@ -39,6 +39,8 @@ const SENDER_MULTIPLE: u64 = 2;
 /// This much of each message's work is not charged, because reading it costs about as much.
 const FREE_WORK: usize = 8 << 10;
 const MAX_UNSCREENED_PUBLISHERS: usize = 1_024;
+/// More than the dead letters that can be uncommitted.
+const MAX_REJECTED: usize = 32 * 1_024;
 
 /// How far the scan had come when a refill started.
 #[derive(Clone, Copy)]
@@ -75,6 +77,9 @@ pub(super) struct Intake<'a> {
     /// The latest message of each publisher or sender that has exceeded its allowance. Later reads
     /// do not apply the rule up to there either, or they would take the time from the scan.
     unscreened: BTreeMap<u64, Offset>,
+    /// The newest messages after the cursor that screening has made dead letters. Reads return them
+    /// until that is committed.
+    rejected: BTreeSet<Offset>,
 }
 
 impl<'a> Intake<'a> {
@@ -97,6 +102,7 @@ impl<'a> Intake<'a> {
                 ),
             },
             unscreened: BTreeMap::new(),
+            rejected: BTreeSet::new(),
         }
     }
 
@@ -172,7 +178,7 @@ impl<'a> Intake<'a> {
                 self.settle_if_excluded(&evaluator, &stored);
             }
         }
-        self.forget_settled_publishers(&scheduler.window);
+        self.forget_settled(&scheduler.window);
         self.read_to = self.read_to.max(read.batch.next);
         if screens {
             self.swept = self.read_to;
@@ -267,14 +273,15 @@ impl<'a> Intake<'a> {
                 self.load(&evaluator, &stored, lane, HeldAs::AfterCursor, window);
             }
         }
-        self.forget_settled_publishers(window);
+        self.forget_settled(window);
     }
 
-    fn forget_settled_publishers(&mut self, window: &Window) {
+    fn forget_settled(&mut self, window: &Window) {
         self.allowances.forget_repaid();
-        if !self.unscreened.is_empty() {
+        if !self.unscreened.is_empty() || !self.rejected.is_empty() {
             let cursor = window.cursor();
             self.unscreened.retain(|_, latest| *latest >= cursor);
+            self.rejected = self.rejected.split_off(&cursor);
         }
     }
 
@@ -350,6 +357,9 @@ impl<'a> Intake<'a> {
         held_as: HeldAs,
         window: &mut Window,
     ) {
+        if held_as != HeldAs::Pending && self.rejected.contains(&stored.offset) {
+            return;
+        }
         let edition = self
             .reader
             .settings
@@ -369,8 +379,18 @@ impl<'a> Intake<'a> {
         match self.screen(evaluator, stored, edition) {
             None => window.push(copy()),
             Some(Outcome::Skipped) => self.exclude(stored.offset, held_as),
-            Some(outcome) => self.screened.invalid.push((copy(), outcome)),
+            Some(outcome) => self.reject(copy(), outcome),
         }
+    }
+
+    fn reject(&mut self, message: Loaded, outcome: Outcome) {
+        if message.holds_cursor() {
+            self.rejected.insert(message.offset);
+            if self.rejected.len() > MAX_REJECTED {
+                self.rejected.pop_first();
+            }
+        }
+        self.screened.invalid.push((message, outcome));
     }
 
     fn exclude(&mut self, offset: Offset, held_as: HeldAs) {
