@@ -386,7 +386,8 @@ impl DeliveryHandler<'_> {
                     target.attempts = MAX_MEMBER_ATTEMPTS;
                     return self.deliver(message, target);
                 }
-                // Members for which the message is too large may well be keeping up.
+                // If the message was too large for some members, those may well be keeping up, so
+                // the next arm disconnects only this full one.
                 Some(group) if target.min_packet_bytes.is_none() => self.disconnect_group(group),
                 // Ending the session now would invalidate the message's list of recipients.
                 Some(_) | None => self

@@ -359,7 +359,8 @@ impl Renewal {
 }
 
 impl History {
-    /// Whether the last version has this hash, or else the last one with metrics.
+    /// Whether a birth whose metrics have this hash repeats the latest names. Versions without
+    /// names, such as deaths, are passed over unless they have that hash.
     fn is_repeated_by(&self, hash: u64) -> bool {
         let mut versions = self.versions.iter();
         let last = versions.rfind(|version| version.hash == hash || !version.aliases.is_empty());
