@@ -718,6 +718,55 @@ fn queued_messages_are_withheld_and_survive_an_unloaded_session() {
 }
 
 #[test]
+fn literal_denial_withholds_the_backlog_of_only_that_filter() {
+    for qos in [AtLeastOnce, ExactlyOnce] {
+        let cluster = Cluster::with_log();
+        let connect = persistent_connect(V5, "client");
+        let mut client = cluster.subscriber_with(&connect, "#", qos);
+        client.subscribe_to("open", qos);
+        client.disconnect();
+        cluster.control_plane.wait_for_offline_session("client");
+        for topic in ["a", "open", "b"] {
+            cluster.publish(V5, &message(topic, qos, topic.as_bytes()));
+        }
+        let literal = RuleTopic::literal("#").unwrap();
+        let denial = cluster.deny_topic("client", Action::Subscribe, literal);
+        cluster.publish_all(&["unowed", "open"]);
+        let mut client = cluster.expect_session(&connect, true);
+        expect_all(&mut client, &["open", "open"]);
+
+        cluster.remove_rule(denial);
+        expect_all(&mut client, &["a", "b"]);
+        cluster.publish_all(&["last"]);
+        expect_all(&mut client, &["last"]);
+        client.expect_nothing_pending();
+    }
+}
+
+#[test]
+fn backlog_of_a_suspended_subscription_survives_other_rules_and_an_unloaded_session() {
+    let cluster = Cluster::with_config(|config| config.mqtt.max_offline_sessions = 0);
+    cluster.control_plane.enable_message_log();
+    let connect = persistent_connect(V5, "client");
+    cluster.subscribe_offline(&connect, "s/#", AtLeastOnce);
+    cluster.publish_all(&["s/a", "s/b"]);
+    let literal = RuleTopic::literal("s/#").unwrap();
+    let denial = cluster.deny_topic("client", Action::Subscribe, literal);
+    let mut client = cluster.expect_session(&connect, true);
+    cluster.wait_for_withheld(2);
+    // Any change of the client's rules releases its holds.
+    cluster.deny("client", Action::Subscribe, "other");
+    cluster.wait_for_withheld(4);
+    client.expect_nothing_pending();
+    client.disconnect();
+    wait_until(|| cluster.metrics().sessions.load(Ordering::Relaxed) == 0);
+
+    cluster.remove_rule(denial);
+    let mut client = cluster.expect_session(&connect, true);
+    expect_all(&mut client, &["s/a", "s/b"]);
+}
+
+#[test]
 fn backlog_is_withheld_from_a_new_user_without_the_right() {
     let cluster = Cluster::with_log();
     cluster.add_user("ann", false);
