@@ -232,6 +232,26 @@ impl Policy {
         later.any(|rule| relation(rule, client, request, topic) == Relation::Covers)
     }
 
+    /// Whether a change after `revision` may have taken the client's right to subscribe to
+    /// `filter`, which is not shared.
+    pub fn is_filter_revoked_after(
+        &self,
+        revision: Revision,
+        client: Client<'_>,
+        filter: &TopicFilter,
+        qos: QoS,
+    ) -> bool {
+        let request = Request::Subscribe { qos };
+        let pattern = plain(filter.pattern());
+        let mut later = self.revocations.later_than(client.tenant(), revision);
+        later.any(|rule| match relation(rule, client, request, pattern) {
+            Relation::Covers => true,
+            // A grant of some topics is enough to subscribe, and a denial of some is no obstacle.
+            Relation::Overlaps => rule.permission == Permission::Allow,
+            Relation::Disjoint => false,
+        })
+    }
+
     /// Like [`Self::is_revoked_after`] for any topic of `filter`, unless the right has returned.
     pub fn is_still_revoked(
         &self,

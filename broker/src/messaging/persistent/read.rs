@@ -35,7 +35,9 @@ use crate::shared::Shared;
 use crate::state::connection::Connections;
 use crate::state::mailbox::Path;
 use crate::state::routing::{LogOrigin, Recipients};
-use crate::state::session::{LogStamp, PersistentSession, Reading, SessionEntry, Sessions, Target};
+use crate::state::session::{
+    LogStamp, Loss, PersistentSession, Reading, SessionEntry, Sessions, Target,
+};
 use crate::state::turn::{Effect, Turn};
 use crate::telemetry::trace::{Subject, TraceKind};
 use crate::util::handler;
@@ -943,7 +945,37 @@ impl ReadHandler<'_> {
         let target = recipients.targets.pop();
         recipients.suppressed = None;
         self.log_reader.recipients = recipients;
-        target.is_none_or(|target| self.deliver_logged(logged, target))
+        match target {
+            Some(target) => self.deliver_logged(logged, target),
+            None => self.withhold_if_suspended(session, logged),
+        }
+    }
+
+    /// Handles a message that no subscription in the router wants. Returns the same as
+    /// `deliver_logged`.
+    fn withhold_if_suspended(&mut self, session: SessionKey, logged: &LoggedMessage<'_>) -> bool {
+        let access = &self.sessions[session].access;
+        let topic = logged.message.topic;
+        if access.suspended_readers(topic).next().is_none() {
+            return true;
+        }
+        self.checkpoints.schedule(session, self.sessions, self.turn);
+        authorization::refresh(
+            session,
+            self.sessions,
+            self.connections,
+            self.shared,
+            self.turn,
+        );
+        let entry = &mut self.sessions[session];
+        let dispatched = &self.log_reader.dispatched;
+        match withholding::dispose_suspended(logged, entry, dispatched, self.shared) {
+            Disposition::Deliver => self.sessions.record_loss(session, Loss::NotAuthorized, 1),
+            Disposition::Skip => {}
+            Disposition::Withheld => self.on_withheld(session, logged),
+            Disposition::Defer => return false,
+        }
+        true
     }
 }
 

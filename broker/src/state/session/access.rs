@@ -11,13 +11,15 @@ use quorate_model::retained::QoS;
 use quorate_model::session::Subscription;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::stable_hash::{AddressHash, stable_hash};
-use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::filter::{TopicFilter, pattern_matches};
 use quorate_mqtt::time::MonotonicTime;
 
 use super::Target;
 use crate::state::connection::Identity;
 
 const MAX_CACHED_TOPIC_BYTES: usize = 128;
+/// Bounds the work per message for suspended subscriptions, which no index covers.
+const MAX_SEARCHED_SUSPENDED: usize = 64;
 
 /// The checks take the session's client ID, which is stored elsewhere.
 #[derive(Debug)]
@@ -282,6 +284,17 @@ impl SessionAccess {
 
     pub(crate) fn suspended(&self, filter: &TopicFilter) -> Option<&Subscription> {
         self.restrictions.as_ref()?.suspended.get(filter)
+    }
+
+    /// The suspended subscriptions that would read `topic` from the log. Searches only the first
+    /// [`MAX_SEARCHED_SUSPENDED`].
+    pub(crate) fn suspended_readers(&self, topic: &str) -> impl Iterator<Item = &Subscription> {
+        let restrictions = self.restrictions.iter();
+        let suspended = restrictions.flat_map(|restrictions| restrictions.suspended.values());
+        let searched = suspended.take(MAX_SEARCHED_SUSPENDED);
+        searched.filter(move |subscription| {
+            subscription.is_logged() && pattern_matches(subscription.filter.pattern(), topic)
+        })
     }
 
     pub(crate) fn take_suspended(&mut self) -> Vec<Subscription> {

@@ -60,7 +60,7 @@ pub(crate) use target::Target;
 pub(crate) use traffic::ClientTraffic;
 use traffic::MeteredOutbox;
 use wide_windows::{WideWindows, WindowCharge};
-pub(crate) use withheld::Decided;
+pub(crate) use withheld::{Cause, Decided};
 
 use crate::internode::proposals::Continuation;
 use crate::state::connection::{Connections, Identity, NullOutbox, PauseReason};

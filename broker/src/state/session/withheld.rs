@@ -5,6 +5,10 @@
 //! the topics of one denying rule, less those of each rule that has allowed one of them. Such a
 //! rule comes earlier, so it matches none of the messages that the denying rule has decided.
 //!
+//! The hold of a suspended subscription has the topics of its filter instead. No rule tells its
+//! messages from those of the session's other subscriptions, so it ends at the first of those that
+//! it would cover.
+//!
 //! When the client's permissions change, all holds are *released*: the session reads their ranges
 //! again, skips what they do not cover, and withholds anew what is still denied.
 //!
@@ -33,8 +37,26 @@ pub(crate) struct Withheld {
 #[derive(Debug)]
 struct WaitingHold {
     hold: Hold,
-    /// While the hold can grow: the rule that denies its messages, and the limit of its end.
-    open: Option<(Ruling, Offset)>,
+    /// While the hold can grow: what denies its messages, and the limit of its end.
+    open: Option<(Cause, Offset)>,
+}
+
+/// What has allowed or denied a message.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    Rule(Ruling),
+    /// Only suspended subscriptions want the message. This is the plain filter of one of them.
+    Suspension(String),
+}
+
+impl Cause {
+    /// `None` for all topics.
+    const fn filter(&self) -> Option<&String> {
+        match self {
+            Self::Rule(ruling) => ruling.filter.as_ref(),
+            Self::Suspension(filter) => Some(filter),
+        }
+    }
 }
 
 /// A message that the session has read, with what has allowed or denied it.
@@ -43,7 +65,7 @@ pub(crate) struct Decided<'a> {
     pub(crate) id: MessageId,
     pub(crate) topic: &'a str,
     pub(crate) view_revision: Revision,
-    pub(crate) ruling: Ruling,
+    pub(crate) cause: Cause,
     pub(crate) fingerprint: u64,
 }
 
@@ -58,12 +80,16 @@ impl WaitingHold {
             && self.hold.topics.intersects(topic)
     }
 
-    /// The rule that denies its messages, if the same permissions have decided on `message`.
-    fn ruling_beside(&self, message: &Decided<'_>) -> Option<&Ruling> {
-        let (ruling, _) = self.open.as_ref()?;
-        let is_comparable =
-            self.hold.denied_by == Some(message.fingerprint) && ruling.qos == message.ruling.qos;
-        is_comparable.then_some(ruling)
+    /// What denies its messages, if the same permissions have decided on `message` in the same way.
+    fn cause_beside(&self, message: &Decided<'_>) -> Option<&Cause> {
+        let (cause, _) = self.open.as_ref()?;
+        let is_same_check = match (cause, &message.cause) {
+            (Cause::Rule(ours), Cause::Rule(theirs)) => ours.qos == theirs.qos,
+            (Cause::Suspension(_), Cause::Suspension(_)) => true,
+            _ => false,
+        };
+        let is_comparable = is_same_check && self.hold.denied_by == Some(message.fingerprint);
+        is_comparable.then_some(cause)
     }
 }
 
@@ -137,8 +163,7 @@ impl Withheld {
         let Decided { id, topic, .. } = message;
         assert!(self.is_owed(id, topic), "{id} has been delivered");
         let open = self.waiting.iter_mut().find(|waiting| {
-            waiting.is_open_for(id, topic)
-                && waiting.ruling_beside(&message) == Some(&message.ruling)
+            waiting.is_open_for(id, topic) && waiting.cause_beside(&message) == Some(&message.cause)
         });
         if let Some(WaitingHold { hold, .. }) = open {
             hold.end = hold.end.max(id.offset.next());
@@ -150,7 +175,7 @@ impl Withheld {
             Some(released) => (released.topics.clone(), released.end),
             None => (TopicSet::default(), Offset::MAX),
         };
-        if let Some(filter) = &message.ruling.filter
+        if let Some(filter) = message.cause.filter()
             && !topics.all_of.contains(filter)
         {
             topics.all_of.push(filter.clone());
@@ -165,7 +190,7 @@ impl Withheld {
         };
         let has_room = hold.bytes() <= self.spare_bytes();
         if has_room {
-            let open = Some((message.ruling, limit));
+            let open = Some((message.cause, limit));
             self.waiting.push(WaitingHold { hold, open });
         }
         has_room
@@ -182,9 +207,9 @@ impl Withheld {
     pub(crate) fn exclude(&mut self, message: &Decided<'_>) {
         let mut spare_bytes = self.spare_bytes();
         for waiting in &mut self.waiting {
-            if let Some(filter) = &message.ruling.filter
+            if let Some(filter) = message.cause.filter()
                 && waiting.is_open_for(message.id, message.topic)
-                && waiting.ruling_beside(message).is_some()
+                && waiting.cause_beside(message).is_some()
                 && let Some(left) = spare_bytes.checked_sub(Hold::filter_bytes(filter))
             {
                 spare_bytes = left;
@@ -304,10 +329,10 @@ mod tests {
             },
             topic,
             view_revision: Revision::default(),
-            ruling: Ruling {
+            cause: Cause::Rule(Ruling {
                 filter: rule.map(|(filter, _)| (*filter).to_owned()),
                 qos: None,
-            },
+            }),
             fingerprint: policy as u64,
         };
         (decided, rule.is_some_and(|(_, is_allowed)| *is_allowed))
