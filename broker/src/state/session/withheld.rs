@@ -407,4 +407,26 @@ mod tests {
         });
         assert!(!has_room_for_all);
     }
+
+    #[test]
+    fn suspension_leaves_room_for_its_release_and_for_rules() {
+        // A message for an overlapping subscription follows each, and ends its hold.
+        let suspend = |withheld: &mut Withheld, offset: u64| {
+            let (mut message, _) = decide(1, offset);
+            message.cause = Cause::Suspension("#".to_owned());
+            let Decided { id, topic, .. } = message;
+            let has_room = withheld.withhold(message);
+            withheld.close_before(id, topic);
+            has_room
+        };
+        let mut withheld = Withheld::new(Vec::new(), vec![Offset::default()]);
+        let mut end = 0;
+        while suspend(&mut withheld, end) {
+            end += 1;
+        }
+        assert!(end >= 100);
+        withheld.release(&[Offset::new(end)]);
+        assert!((0..end).all(|offset| suspend(&mut withheld, offset)));
+        assert!(withheld.withhold(decide(1, end).0));
+    }
 }
