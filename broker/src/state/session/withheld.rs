@@ -23,6 +23,10 @@ use quorate_model::message_log::MessageId;
 use quorate_model::session::Cursor;
 use quorate_model::session::hold::{self, Hold, MAX_HOLD_BYTES};
 
+/// The size of the waiting holds, beyond which a suspended subscription adds none. They can take
+/// twice as much during a release, and the session stops reading if that leaves no room for a rule.
+const MAX_SUSPENSION_BYTES: usize = MAX_HOLD_BYTES / 3;
+
 #[derive(Debug)]
 pub(crate) struct Withheld {
     /// Each ends at or before the session's read offset.
@@ -134,6 +138,18 @@ impl Withheld {
         MAX_HOLD_BYTES.saturating_sub(self.holds().map(Hold::bytes).sum())
     }
 
+    /// The most that a new hold with this cause may take.
+    fn room_for(&self, cause: &Cause) -> usize {
+        match cause {
+            Cause::Rule(_) => self.spare_bytes(),
+            Cause::Suspension(_) => {
+                let sizes = self.waiting.iter().map(|waiting| waiting.hold.bytes());
+                let room = MAX_SUSPENSION_BYTES.saturating_sub(sizes.sum());
+                room.min(self.spare_bytes())
+            }
+        }
+    }
+
     fn released_hold(&self, id: MessageId, topic: &str) -> Option<&Hold> {
         self.released.iter().find(|hold| {
             hold.shard == id.shard
@@ -188,7 +204,7 @@ impl Withheld {
             revision: message.view_revision,
             denied_by: Some(message.fingerprint),
         };
-        let has_room = hold.bytes() <= self.spare_bytes();
+        let has_room = hold.bytes() <= self.room_for(&message.cause);
         if has_room {
             let open = Some((message.cause, limit));
             self.waiting.push(WaitingHold { hold, open });
