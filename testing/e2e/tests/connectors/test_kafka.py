@@ -132,6 +132,18 @@ def legacy_message(magic, offset, value, codec="none"):
     return struct.pack(">qiI", offset, len(body) + 4, zlib.crc32(body)) + body
 
 
+def replace_log(rig, kafka, log):
+    kafka.stop()
+    try:
+        [segment] = kafka.directory.glob(f"data/{rig.name}-0/*.log")
+        segment.write_bytes(log)
+        for index in segment.parent.glob("*index"):
+            index.unlink()
+    finally:
+        kafka.start()
+    wait_until("the topic is available", lambda: kafka.is_available(rig.name))
+
+
 def transact(rig, kafka, *transactions):
     """Each transaction is its values, and whether it commits."""
     producer = Producer(kafka.client_config | {"transactional.id": rig.name})
@@ -430,19 +442,25 @@ def test_source_reads_compressed_batches_of_the_legacy_formats(rig, kafka):
         # The inner offsets are absolute in format 0, and relative in format 1.
         inner = b"".join(legacy_message(magic, n, value) for n, value in enumerate(values))
         log += legacy_message(magic, int(values[-1]), gzip.compress(inner), "gzip")
-    kafka.stop()
-    try:
-        [segment] = kafka.directory.glob(f"data/{rig.name}-0/*.log")
-        segment.write_bytes(log)
-        for index in segment.parent.glob("*index"):
-            index.unlink()
-    finally:
-        kafka.start()
-    wait_until("the topic is available", lambda: kafka.is_available(rig.name))
+    replace_log(rig, kafka, log)
     assert read_values(rig, kafka) == numbered(6)
     subscriber = rig.subscriber(rig.name)
     rig.source(url, start="earliest")
     assert payloads(subscriber.receive(6)) == numbered(6)
+
+
+def test_source_reads_the_faulty_lz4_framing_of_format_0(rig, kafka):
+    url = create_topic(rig, kafka)
+    inner = b"".join(legacy_message(0, n, value) for n, value in enumerate(numbered(3)))
+    # The correct checksum, in the last byte, would be 0x82.
+    header = bytes.fromhex("04224d18 6040 1a")
+    stored_block = struct.pack("<I", 1 << 31 | len(inner)) + inner
+    end_mark = bytes(4)
+    replace_log(rig, kafka, legacy_message(0, 2, header + stored_block + end_mark, "lz4"))
+    assert read_values(rig, kafka) == numbered(3)
+    subscriber = rig.subscriber(rig.name)
+    rig.source(url, start="earliest")
+    assert payloads(subscriber.receive(3)) == numbered(3)
 
 
 def test_source_reports_a_lost_broker_and_reads_from_the_other(rig, pki):
