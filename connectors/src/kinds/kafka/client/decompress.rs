@@ -18,6 +18,7 @@ use std::{ptr, slice};
 use rdkafka::Message;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::BorrowedMessage;
+use twox_hash::XxHash32;
 
 const MAX_BATCH_BYTES: usize = 32 << 20;
 const MAX_BATCH_RECORDS: usize = 200_000;
@@ -41,6 +42,8 @@ thread_local! {
 enum Codec {
     Gzip,
     Lz4,
+    /// Before Kafka 0.10, the checksum of the frame's header also covered its magic number.
+    FaultyLz4,
     Zstd,
     Snappy,
     /// Snappy blocks, each after its length.
@@ -98,6 +101,10 @@ impl Codec {
         match self {
             Self::Gzip => read(flate2::bufread::MultiGzDecoder::new(input), output)?,
             Self::Lz4 => read(lz4_flex::frame::FrameDecoder::new(input), output)?,
+            Self::FaultyLz4 => {
+                let frame = repair_lz4_frame(input).ok_or(Unreadable::Corrupt)?;
+                Self::Lz4.decode(&frame, output)?;
+            }
             Self::Zstd => read(zstd::Decoder::with_buffer(input)?, output)?,
             Self::Snappy => {
                 let start = output.len();
@@ -170,6 +177,17 @@ impl Codec {
 fn read(decoder: impl Read, output: &mut Vec<u8>) -> io::Result<()> {
     let mut decoder = decoder.take(MAX_BATCH_BYTES as u64 + 1);
     decoder.read_to_end(output).map(drop)
+}
+
+/// The header has a magic number, a descriptor, and one byte of the descriptor's hash.
+fn repair_lz4_frame(frame: &[u8]) -> Option<Vec<u8>> {
+    let (magic, rest) = frame.split_first_chunk::<4>()?;
+    let flags = *rest.first()?;
+    let has_content_size = (flags & 0b1000) != 0;
+    let (descriptor, rest) = rest.split_at_checked(if has_content_size { 10 } else { 2 })?;
+    let (_faulty_checksum, blocks) = rest.split_first()?;
+    let checksum = (XxHash32::oneshot(0, descriptor) >> 8) as u8;
+    Some([magic.as_slice(), descriptor, &[checksum], blocks].concat())
 }
 
 fn count_records(mut records: &[u8]) -> Result<usize, Unreadable> {
@@ -250,16 +268,21 @@ unsafe extern "C" fn __wrap_rd_gz_decompress(
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __wrap_rd_kafka_lz4_decompress(
     _broker: *mut c_void,
-    _has_proper_checksum: c_int,
+    has_proper_checksum: c_int,
     _offset: i64,
     input: *const u8,
     length: usize,
     output: *mut *mut u8,
     output_length: *mut usize,
 ) -> c_int {
+    let codec = if has_proper_checksum == 0 {
+        Codec::FaultyLz4
+    } else {
+        Codec::Lz4
+    };
     // SAFETY: librdkafka passes a batch, and places for the result.
     unsafe {
-        output.write(Codec::Lz4.buffer(input, length, output_length));
+        output.write(codec.buffer(input, length, output_length));
         status(*output)
     }
 }
