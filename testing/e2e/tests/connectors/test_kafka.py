@@ -463,6 +463,24 @@ def test_source_reads_the_faulty_lz4_framing_of_format_0(rig, kafka):
     assert payloads(subscriber.receive(3)) == numbered(3)
 
 
+def test_oversize_legacy_batch_becomes_a_dead_letter(rig, kafka):
+    def oversize(magic, inner_offsets, last_offset):
+        inner = b"".join(legacy_message(magic, n, bytes(MIB)) for n in inner_offsets)
+        return legacy_message(magic, last_offset, gzip.compress(inner, compresslevel=1), "gzip")
+
+    url = create_topic(rig, kafka)
+    log = legacy_message(0, 0, b"before")
+    log += oversize(0, range(1, 34), last_offset=33)
+    log += oversize(1, range(33), last_offset=66)
+    replace_log(rig, kafka, log)
+    subscriber = rig.subscriber(rig.name)
+    source = rig.source(url, start="earliest")
+    source.wait_for_worker(rejected=2)
+    produce(rig, kafka, ["after"])
+    assert subscriber.receive_until(b"after") == [b"before"]
+    rig.assert_dead_letters(source, "-0-33: .*too large", "-0-66: .*too large")
+
+
 def test_source_reports_a_lost_broker_and_reads_from_the_other(rig, pki):
     kafka = rig.cleanup.enter_context(Kafka(pki))
     second = rig.cleanup.enter_context(kafka.second_broker())
