@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
 /// Replaced by `connectors/src/kinds/kafka/client/decompress.rs`.
-const WRAPPED_KAFKA_FUNCTIONS: [&str; 7] = [
+const WRAPPED_KAFKA_FUNCTIONS: [&str; 8] = [
     "rd_gz_decompress",
     "rd_kafka_broker_fetch_toppars",
     "rd_kafka_lz4_decompress",
@@ -13,6 +13,7 @@ const WRAPPED_KAFKA_FUNCTIONS: [&str; 7] = [
     "rd_kafka_snappy_uncompress",
     "rd_kafka_snappy_uncompressed_length",
     "rd_kafka_zstd_decompress",
+    "rd_slice_peek",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

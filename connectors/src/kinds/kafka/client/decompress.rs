@@ -5,8 +5,9 @@
 //! `node/build.rs` has the linker redirect its calls of each function `F` here, to `__wrap_F`.
 //! The signatures are those of the pinned version of `rdkafka-sys`.
 //!
-//! - A batch that is too large or corrupt yields one *placeholder* record at its first offset.
-//!   librdkafka then goes on behind the batch, and the placeholder becomes a dead letter.
+//! - A batch that is too large or corrupt yields one *placeholder* record at its first offset, or
+//!   in a legacy format at its last. librdkafka then goes on behind the batch, and the placeholder
+//!   becomes a dead letter.
 //! - Once a response has used its budget, its other batches fail, and so are fetched again.
 
 use std::cell::Cell;
@@ -27,6 +28,8 @@ const RESPONSE_BUDGET: usize = 16 << 20;
 /// About what librdkafka allocates for each record.
 const RECORD_OVERHEAD: usize = 512;
 const CODEC_MASK: u8 = 0b111;
+/// In every format, a batch starts with an offset, and has the format's number at this position.
+const FORMAT_POSITION: usize = 16;
 
 /// Random, so that no producer can forge a placeholder.
 static PLACEHOLDER_KEY: LazyLock<[u8; 16]> = LazyLock::new(rand::random);
@@ -36,6 +39,17 @@ thread_local! {
     static RESPONSE_BYTES: Cell<usize> = const { Cell::new(0) };
     /// librdkafka asks for the length of a raw Snappy block first, and then for its contents.
     static SNAPPY_BLOCK: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    /// That of the batch which librdkafka is reading. It does not tell its decompressors.
+    static FORMAT: Cell<Format> = const { Cell::new(Format::Current) };
+}
+
+#[derive(Clone, Copy)]
+enum Format {
+    /// From before Kafka 0.11.
+    Legacy {
+        last_offset: i64,
+    },
+    Current,
 }
 
 #[derive(Clone, Copy)]
@@ -56,6 +70,17 @@ enum Unreadable {
     Corrupt,
 }
 
+impl Format {
+    fn of(header: [u8; FORMAT_POSITION + 1]) -> Self {
+        match header.first_chunk::<8>() {
+            Some(offset) if header[FORMAT_POSITION] <= 1 => Self::Legacy {
+                last_offset: i64::from_be_bytes(*offset),
+            },
+            _ => Self::Current,
+        }
+    }
+}
+
 impl<E: std::error::Error> From<E> for Unreadable {
     fn from(_: E) -> Self {
         Self::Corrupt
@@ -70,8 +95,35 @@ impl Unreadable {
         }
     }
 
+    fn placeholder(self, format: Format) -> Vec<u8> {
+        match format {
+            Format::Legacy { last_offset } => self.legacy_message(last_offset),
+            Format::Current => self.record(),
+        }
+    }
+
+    /// In format 0, whose absolute offset librdkafka also keeps in a batch of format 1. It goes on
+    /// after a legacy batch's last message, so only the last offset takes it past the batch.
+    fn legacy_message(self, last_offset: i64) -> Vec<u8> {
+        // The format and the attributes.
+        let mut body = vec![0_u8; 2];
+        for field in [PLACEHOLDER_KEY.as_slice(), &[self as u8]] {
+            body.extend_from_slice(&(field.len() as u32).to_be_bytes());
+            body.extend_from_slice(field);
+        }
+        let mut crc = flate2::Crc::new();
+        crc.update(&body);
+        let checksum = crc.sum().to_be_bytes();
+        let length = (checksum.len() + body.len()) as u32;
+        let mut message = last_offset.to_be_bytes().to_vec();
+        message.extend_from_slice(&length.to_be_bytes());
+        message.extend_from_slice(&checksum);
+        message.extend_from_slice(&body);
+        message
+    }
+
     /// Lengths are zigzag varints, which for small numbers means one byte of twice the value.
-    fn placeholder(self) -> Vec<u8> {
+    fn record(self) -> Vec<u8> {
         // The length, the attributes, and the deltas of the timestamp and the offset.
         let mut record = vec![0; 4];
         for field in [PLACEHOLDER_KEY.as_slice(), &[self as u8]] {
@@ -151,7 +203,7 @@ impl Codec {
         };
         // A source that starts inside the batch does not get the placeholder.
         tracing::warn!(reason = error.reason(), "cannot read a Kafka record");
-        Some(error.placeholder())
+        Some(error.placeholder(FORMAT.get()))
     }
 
     /// Like `records`, but returns a buffer for librdkafka to free, or null.
@@ -248,6 +300,36 @@ unsafe extern "C" fn __wrap_rd_kafka_broker_fetch_toppars(broker: *mut c_void, n
     RESPONSE_BYTES.set(0);
     // SAFETY: This is the call that librdkafka has made.
     unsafe { __real_rd_kafka_broker_fetch_toppars(broker, now) }
+}
+
+/// A consumer calls this only to look at the format of the batch or legacy message that it reads
+/// next. Returns `length`, or 0 if the slice is too short.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn __wrap_rd_slice_peek(
+    bytes: *const c_void,
+    position: usize,
+    output: *mut u8,
+    length: usize,
+) -> usize {
+    unsafe extern "C" {
+        fn __real_rd_slice_peek(
+            bytes: *const c_void,
+            position: usize,
+            output: *mut u8,
+            length: usize,
+        ) -> usize;
+    }
+    if let Some(start) = position.checked_sub(FORMAT_POSITION) {
+        let mut header = [0_u8; FORMAT_POSITION + 1];
+        let size = header.len();
+        // SAFETY: The function checks the slice's bounds, and writes at most `size` bytes.
+        let copied = unsafe { __real_rd_slice_peek(bytes, start, header.as_mut_ptr(), size) };
+        if copied == size {
+            FORMAT.set(Format::of(header));
+        }
+    }
+    // SAFETY: This is the call that librdkafka has made.
+    unsafe { __real_rd_slice_peek(bytes, position, output, length) }
 }
 
 #[unsafe(no_mangle)]
