@@ -56,3 +56,45 @@ impl fmt::Debug for ReplicantIdentity {
             .finish_non_exhaustive()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_faults::golden::GoldenFile;
+    use quorate_model::ids::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn identity_matches_golden_file() {
+        let membership = Membership {
+            cluster: ClusterId::new(9),
+            cluster_name: ClusterName::new("quorate").unwrap(),
+            credentials: StoredCredentials {
+                key: SecretKey::new(vec![4, 5]),
+                certificate: vec![6, 7],
+                authorities: vec![(1, vec![8, 9])],
+                issued_at: Timestamp::new(1_790_000_000_000),
+            },
+            cores: vec![PeerHint {
+                node: NodeId::new(2),
+                name: NodeName::new("core2@10.0.0.2").unwrap(),
+                addresses: vec!["10.0.0.2:4370".to_owned()],
+                incarnation: Incarnation::new(3),
+            }],
+        };
+        let identity = ReplicantIdentity {
+            name: NodeName::new("edge1@10.0.0.1").unwrap(),
+            incarnation: Incarnation::new(7),
+            node: NodeId::new(1),
+            key: SecretKey::new(vec![10]),
+            membership: Some(membership),
+        };
+        let mut file = GoldenFile::default();
+        file.push_all(
+            vec![identity],
+            ReplicantIdentity::encode,
+            ReplicantIdentity::decode,
+        );
+        file.assert_matches(env!("CARGO_MANIFEST_DIR"), "identity.v4.bin");
+    }
+}

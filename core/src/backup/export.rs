@@ -340,3 +340,6 @@ fn apply_remaining_entries(
     }
     Ok(state.snapshot())
 }
+
+#[cfg(test)]
+mod golden_tests;

@@ -241,6 +241,9 @@ impl<R: Read> Decoder<R> {
 }
 
 #[cfg(test)]
+mod golden_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

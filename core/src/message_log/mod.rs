@@ -29,6 +29,8 @@ mod authorization;
 mod backlog;
 mod catch_up;
 pub(crate) mod export;
+#[cfg(test)]
+mod golden_tests;
 mod index;
 pub(crate) mod leader_balance;
 mod link;

@@ -6,21 +6,26 @@
 use std::fs;
 use std::path::Path;
 
+use quorate_faults::every_variant;
+use quorate_faults::golden::GoldenFile;
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
+use quorate_model::cluster::probe::{BootstrapPromise, ProbeResponse};
+use quorate_model::cluster::rules::TokenRefusal;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp, TokenId};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, DiskState, NodeReport};
-use quorate_transport::ProtocolRange;
+use quorate_model::state::reply::Rejection;
 use quorate_transport::admission::{
     AdmissionRefusal, AdmissionRequest, AdmissionResponse, Admitted, JoinApplication, KnownCores,
-    PeerHint, Proof, StoredCredentials,
+    PeerHint, ProbeRefusal, ProbeReply, ProbeRequest, Proof, StoredCredentials,
 };
+use quorate_transport::{NoCommonProtocol, ProtocolRange};
 
 use crate::local::identity::{
-    Founding, MemberStage, Membership, MembershipState, NodeIdentity, PendingJoin,
+    Candidacy, Founding, MemberStage, Membership, MembershipState, NodeIdentity, PendingJoin,
 };
 use crate::metrics::Role;
 
@@ -160,6 +165,165 @@ fn encodings_match_golden_files() {
     };
     assert_golden("leave.v1.bin", &leave.encode());
     assert_golden("report.v1.bin", &report_response().encode());
+}
+
+fn sample_promise() -> BootstrapPromise {
+    BootstrapPromise {
+        founder: NodeId::new(2),
+        founder_name: sample_name(),
+        cluster: ClusterId::new(9),
+    }
+}
+
+fn no_common_protocol() -> NoCommonProtocol {
+    NoCommonProtocol {
+        ours: ProtocolRange { min: 3, max: 4 },
+        theirs: ProtocolRange { min: 1, max: 2 },
+    }
+}
+
+#[test]
+fn identities_v4() {
+    let MembershipState::InCluster(membership) = sample_identity().state else {
+        panic!("the sample is a member");
+    };
+    let mut states = every_variant![
+        MembershipState::Fresh,
+        MembershipState::InCluster(membership.clone()),
+        MembershipState::Removed {
+            cluster: ClusterName::new("quorate").unwrap(),
+            claimed_cluster: Some(ClusterId::new(9))
+        },
+        MembershipState::Bootstrapping(Candidacy {
+            node: NodeId::new(1),
+            is_join_only: true,
+            promise: Some(sample_promise()),
+            may_have_claimed: false
+        }),
+        MembershipState::Restoring,
+        MembershipState::Restored {
+            node: NodeId::new(1)
+        },
+    ];
+    let stages = every_variant![
+        MemberStage::Forming(Founding {
+            ca_key: SecretKey::new(vec![1, 2, 3]),
+            awaited_cores: 3
+        }),
+        MemberStage::Joining,
+        MemberStage::Member,
+    ];
+    for stage in stages {
+        let mut at_stage = membership.clone();
+        at_stage.stage = stage;
+        states.push(MembershipState::InCluster(at_stage));
+    }
+    let mut identities = Vec::new();
+    for state in states {
+        identities.push(NodeIdentity {
+            name: sample_name(),
+            incarnation: Incarnation::new(7),
+            state,
+            pending_join: None,
+            damage: Some("why".to_owned()),
+        });
+    }
+    let mut file = GoldenFile::default();
+    file.push_all(identities, NodeIdentity::encode, NodeIdentity::decode);
+    file.assert_matches(env!("CARGO_MANIFEST_DIR"), "identities.v4.bin");
+}
+
+#[test]
+fn admission_v4() {
+    let AdmissionRequest::Admit(application) = admit_request() else {
+        panic!("the sample asks for admission");
+    };
+    let mut requests = every_variant![
+        AdmissionRequest::ListCores(application.clone()),
+        AdmissionRequest::Admit(application.clone())
+    ];
+    let proofs = every_variant![
+        Proof::Token {
+            id: TokenId::new(5),
+            signature: vec![1; 64]
+        },
+        Proof::Cookie { tag: vec![2; 32] },
+        Proof::ReplicantSecret { tag: vec![3; 32] },
+        Proof::MemberKey,
+    ];
+    for proof in proofs {
+        let mut with_proof = application.clone();
+        with_proof.proof = proof;
+        requests.push(AdmissionRequest::Admit(with_proof));
+    }
+    let refusals = every_variant![
+        AdmissionRefusal::Token(TokenRefusal::Used { by: NodeId::new(1) }),
+        AdmissionRefusal::InvalidProof,
+        AdmissionRefusal::WrongCookie,
+        AdmissionRefusal::Rejected(Rejection::LastCore),
+        AdmissionRefusal::Unavailable {
+            detail: "why".to_owned()
+        },
+        AdmissionRefusal::Malformed {
+            detail: "why".to_owned()
+        },
+        AdmissionRefusal::UntrustedCertificate {
+            reason: "why".to_owned()
+        },
+        AdmissionRefusal::Protocol(no_common_protocol()),
+        AdmissionRefusal::NotInCluster,
+        AdmissionRefusal::WrongReplicantSecret,
+    ];
+    let mut responses = vec![cores_response(), admitted_response()];
+    responses.extend(refusals.into_iter().map(AdmissionResponse::Refused));
+    quorate_faults::assert_every_variant!(&responses, AdmissionResponse: Cores, Admitted, Refused);
+    let mut file = GoldenFile::default();
+    file.push_all(requests, AdmissionRequest::encode, AdmissionRequest::decode);
+    file.push_all(
+        responses,
+        AdmissionResponse::encode,
+        AdmissionResponse::decode,
+    );
+    file.assert_matches(env!("CARGO_MANIFEST_DIR"), "admission.v4.bin");
+}
+
+#[test]
+fn probe_v4() {
+    let request = ProbeRequest {
+        protocols: ProtocolRange { min: 3, max: 4 },
+        cluster_name: ClusterName::new("quorate").unwrap(),
+        cookie_proof: vec![1; 32],
+        expected_cores: Some(5),
+        requested_promise: Some(sample_promise()),
+    };
+    let response = ProbeResponse {
+        node: NodeId::new(1),
+        name: sample_name(),
+        roles: Roles::Both,
+        cluster: Some(ClusterId::new(7)),
+        is_joining: true,
+        expected_cores: Some(5),
+        promise: Some(sample_promise()),
+    };
+    let mut replies = every_variant![
+        ProbeReply::Accepted {
+            response,
+            cookie_proof: vec![2; 32]
+        },
+        ProbeReply::Refused(ProbeRefusal::WrongCookie),
+    ];
+    let refusals = every_variant![
+        ProbeRefusal::ClusterMismatch {
+            name: ClusterName::new("quorate").unwrap()
+        },
+        ProbeRefusal::WrongCookie,
+        ProbeRefusal::Protocol(no_common_protocol()),
+    ];
+    replies.extend(refusals.into_iter().map(ProbeReply::Refused));
+    let mut file = GoldenFile::default();
+    file.push_all(vec![request], ProbeRequest::encode, ProbeRequest::decode);
+    file.push_all(replies, ProbeReply::encode, ProbeReply::decode);
+    file.assert_matches(env!("CARGO_MANIFEST_DIR"), "probe.v4.bin");
 }
 
 #[test]

@@ -163,3 +163,6 @@ async fn look_up(shards: &Shards, number: u8, id: LogId) -> Response {
         Err(_) => Response::Unknown,
     }
 }
+
+#[cfg(test)]
+mod golden_tests;

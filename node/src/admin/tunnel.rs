@@ -495,4 +495,38 @@ mod tests {
             assert_eq!(to_bytes(chunked(receiver), 9).await.is_ok(), is_last);
         }
     }
+
+    #[test]
+    fn headers_match_golden_file() {
+        let headers = || vec![("content-type".to_owned(), "application/json".to_owned())];
+        let request = RequestHead {
+            method: "POST".to_owned(),
+            uri: "/bans".to_owned(),
+            headers: headers(),
+            address: Some(IpAddr::from([192_u8, 0, 2, 7])),
+            upload: Some(1),
+        };
+        let messages = quorate_faults::every_variant![
+            Message::Ping,
+            Message::Request(request),
+            Message::Chunk {
+                upload: 1,
+                is_last: true
+            },
+            Message::Pull { download: 2 },
+            Message::Query,
+        ];
+        let mut file = quorate_faults::golden::GoldenFile::default();
+        for (index, message) in messages.iter().enumerate() {
+            file.push(&format!("message {index}"), &encode(message, b"body"));
+        }
+        let response = ResponseHead {
+            status: 200,
+            headers: headers(),
+            revision: 3,
+            download: Some(2),
+        };
+        file.push("the response", &encode(&response, b"body"));
+        file.assert_matches(env!("CARGO_MANIFEST_DIR"), "tunnel.v4.bin");
+    }
 }

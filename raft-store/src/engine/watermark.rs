@@ -185,4 +185,15 @@ mod tests {
             assert!(watermark.check(&path, 7).is_ok(), "byte {offset}");
         }
     }
+
+    #[test]
+    fn record_matches_golden_file() {
+        let record = Record {
+            writes: 70,
+            first_segment: 3,
+        };
+        let mut file = quorate_faults::golden::GoldenFile::default();
+        file.push("the record", &record.encode());
+        file.assert_matches(env!("CARGO_MANIFEST_DIR"), "watermark-v4.bin");
+    }
 }

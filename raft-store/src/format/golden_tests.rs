@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::path::Path;
 
+use quorate_faults::every_variant;
+use quorate_faults::golden::GoldenFile;
 use quorate_model::protocol::frame;
 
 use crate::engine::segments::frame::{
@@ -13,6 +15,7 @@ use crate::engine::segments::frame::{
 };
 use crate::engine::segments::index::{Key, ValueLocation};
 use crate::engine::segments::index_file::{self, IndexFile, IndexedWrite, Seal};
+use crate::format::keys;
 use crate::format::record::{self, AttachmentRecord, SnapshotRecord, StoreRecord, SummaryRecord};
 use crate::types::{Entry, EntryPayload, LogId, Membership, SnapshotMeta, StoredMembership, Vote};
 use crate::{Payload, Tree, Write};
@@ -197,4 +200,29 @@ fn segment_encoding_is_stable() {
         decoded.into_iter().map(to_write).collect()
     };
     assert_golden("segment-frame-v1.bin", &writes, encode, decode);
+}
+
+#[test]
+fn keys_are_stable() {
+    let mut file = GoldenFile::default();
+    for name in [
+        keys::FORMAT,
+        keys::VOTE,
+        keys::COMMITTED,
+        keys::PURGED,
+        keys::SNAPSHOT,
+    ] {
+        file.push("a fixed key", name);
+    }
+    file.push("an entry", &keys::part(&keys::log(1), 2));
+    file.push("a chunk", &keys::chunk(3, 4));
+    file.push("a summary", &keys::summary(5));
+    file.push("an attachment", &keys::attachment(5, 6));
+    let format = frame::Format::new(*b"TEST", 1);
+    file.push_all(
+        every_variant![Tree::Meta, Tree::Log, Tree::Snapshot, Tree::Points],
+        |tree: &Tree| frame::encode(format, tree),
+        |bytes: &[u8]| frame::decode::<Tree>(format, bytes),
+    );
+    file.assert_matches(env!("CARGO_MANIFEST_DIR"), "keys-v4.bin");
 }

@@ -6,12 +6,13 @@
 //! - `preload`: builds the `LD_PRELOAD` value that loads fault libraries into a process.
 //!
 //! The public modules are utilities shared by the tests of several crates: `files` for file
-//! locks and descriptor limits, `ports` for free ports, and `scale` for how many rounds an
-//! expensive test runs.
+//! locks and descriptor limits, `golden` for the files that freeze formats, `ports` for free ports,
+//! and `scale` for how many rounds an expensive test runs.
 
 mod clock;
 mod disk;
 pub mod files;
+pub mod golden;
 mod loop_disk;
 pub mod ports;
 mod preload;

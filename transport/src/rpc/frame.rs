@@ -382,4 +382,49 @@ mod tests {
         assert!(decode_preface(*b"GET / HT").is_err());
         assert!(decode_preface(*b"QRST\x02\x02\0\0").is_err());
     }
+
+    #[test]
+    fn prefaces_and_headers_match_golden_file() {
+        let mut file = quorate_faults::golden::GoldenFile::default();
+        let services = quorate_faults::every_variant![
+            Service::Admission,
+            Service::Raft,
+            Service::Control,
+            Service::Feed,
+            Service::Messages,
+            Service::Relay,
+            Service::Relayed,
+            Service::Shard,
+            Service::Log,
+            Service::Admin,
+            Service::Export,
+            Service::Lease
+        ];
+        for service in services {
+            file.push(&format!("{service:?}"), &encode_preface(service));
+        }
+        let kinds = quorate_faults::every_variant![
+            FrameKind::Request,
+            FrameKind::Response,
+            FrameKind::OneWay,
+            FrameKind::Cancel,
+            FrameKind::Subscribe,
+            FrameKind::Credit,
+            FrameKind::Report
+        ];
+        for kind in kinds {
+            let frame = Frame {
+                kind,
+                id: 0x0102_0304_0506_0708,
+                body: Bytes::from_static(b"body"),
+            };
+            file.push(&format!("{kind:?}"), &encode(&[frame]));
+        }
+        let destination = quorate_model::ids::NodeId::new(0x0102_0304_0506_0708);
+        file.push(
+            "a relay's destination",
+            &crate::rpc::relay::encode_destination(destination),
+        );
+        file.assert_matches(env!("CARGO_MANIFEST_DIR"), "rpc.v4.bin");
+    }
 }

@@ -685,4 +685,64 @@ mod tests {
         let unknown = Bytes::from_static(&[9]);
         assert_eq!(Frame::decode(&unknown), Err(BatchError::UnknownKind(9)));
     }
+
+    #[test]
+    fn frames_match_golden_file() {
+        let mut file = quorate_faults::golden::GoldenFile::default();
+        let position = TailPosition {
+            shard: 2,
+            end: Offset::new(9),
+        };
+        let markers = quorate_faults::every_variant![
+            Marker::Barrier(position),
+            Marker::Query(position),
+            Marker::Report(position),
+            Marker::CommitQuery { id: 7 },
+            Marker::CommitReport {
+                id: 7,
+                revision: Revision::new(8)
+            },
+        ];
+        for marker in markers {
+            let frame = BatchWriter::with_marker(marker).into_frame(3, 77);
+            file.push(&format!("{marker:?}"), &frame);
+        }
+
+        let fields = |qos: u8, retain: bool, topic: String| -> MessageFields {
+            (
+                qos,
+                retain,
+                None,
+                topic,
+                vec![1, 1],
+                vec![2, 3, 4],
+                Vec::new(),
+            )
+        };
+        let mut full = fields(2, true, "plant/7".to_owned());
+        full.2 = Some(60_000);
+        full.6 = vec!["$share/workers/plant/#".to_owned()];
+        let mut acks = BatchAcks::default();
+        acks.record(8, 1, 5);
+        let mut counts = BTreeMap::from([(TopicFilter::new("$share/g/t").unwrap(), 2)]);
+        let frames = [
+            ("open", Frame::encode_open(9, Incarnation::new(3))),
+            (
+                "batch",
+                encode_batch(&[full, fields(1, false, "t".to_owned())]),
+            ),
+            ("acks", Frame::encode_acks(&acks)),
+            ("members", Frame::encode_members(&mut counts, usize::MAX)),
+        ];
+        quorate_faults::assert_every_variant!(
+            frames.iter().map(|(_, bytes)| Frame::decode(bytes).unwrap()),
+            Frame: Open, Batch, Acks, Members
+        );
+        for (label, bytes) in &frames {
+            file.push(label, bytes);
+        }
+        let long = encode_batch(&[fields(0, false, "t".repeat(65_536))]);
+        file.push("the start of a long topic", &long[..20]);
+        file.assert_matches(env!("CARGO_MANIFEST_DIR"), "link.v4.bin");
+    }
 }

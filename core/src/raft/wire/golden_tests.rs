@@ -4,6 +4,7 @@
 
 use std::path::PathBuf;
 
+use quorate_faults::assert_every_variant;
 use quorate_model::message_log::Urgency;
 
 use super::message::{
@@ -95,6 +96,10 @@ fn requests() -> Vec<(&'static str, PeerRequest)> {
         ),
         ("read_index", PeerRequest::ReadIndex),
         ("ping", PeerRequest::Ping),
+        (
+            "log_reverted",
+            PeerRequest::LogReverted { vote: vote(true) },
+        ),
         (
             "transfer_leader",
             PeerRequest::TransferLeader {
@@ -190,6 +195,30 @@ fn responses_match_golden_files() {
         assert_eq!(decoded, Ok(response), "{name}");
         assert_eq!(encoded, golden, "{name}");
     }
+}
+
+#[test]
+fn every_variant_has_a_golden_file() {
+    assert_every_variant!(
+        requests().into_iter().map(|(_, request)| request),
+        PeerRequest: Append, Vote, PreVote, SnapshotBegin, SnapshotChunk, SnapshotFinish, Propose,
+        ReadIndex, TransferLeader, LogReverted, Ping
+    );
+    assert_every_variant!(
+        responses().into_iter().map(|(_, response)| response),
+        PeerResponse: Appended, Conflict, HigherVote, Voted, SnapshotNext, SnapshotFinished,
+        Proposed, ReadIndex, Refused, TransferNoted, Pong, SnapshotInstalling
+    );
+    let mut refusals: Vec<Refusal> = Vec::new();
+    for (_, response) in responses() {
+        if let PeerResponse::Refused(refusal) = response {
+            refusals.push(refusal);
+        }
+    }
+    assert_every_variant!(
+        refusals,
+        Refusal: Malformed, TooLarge, NotLeader, NoQuorum, Overloaded, SnapshotTransfer, Stopped
+    );
 }
 
 #[test]

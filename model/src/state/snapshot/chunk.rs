@@ -267,3 +267,27 @@ impl Chunk {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rkyv::rancor::BoxedError;
+    use rkyv::util::AlignedVec;
+
+    use super::ArchivedChunk;
+
+    /// `METADATA_SECTIONS` in `tests/it/golden_v4/snapshots.rs`.
+    const GOLDEN_SECTIONS: u8 = 59;
+
+    #[test]
+    fn every_section_is_in_a_golden_snapshot() {
+        let mut bytes = AlignedVec::<16>::new();
+        bytes.resize(size_of::<ArchivedChunk>(), 0);
+        bytes.as_mut_slice()[0] = GOLDEN_SECTIONS;
+        let error = rkyv::access::<ArchivedChunk, BoxedError>(bytes.as_slice()).err();
+        let reason = error.map(|error| error.to_string()).unwrap_or_default();
+        assert!(
+            reason.contains(&format!("invalid discriminant '{GOLDEN_SECTIONS}'")),
+            "a new section needs a golden snapshot of its version: {reason}"
+        );
+    }
+}

@@ -37,3 +37,34 @@ impl OpenIndex {
 fn path_beside(segment: &Path) -> PathBuf {
     segment.with_file_name(FILE_NAME)
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_faults::golden::GoldenFile;
+
+    use super::*;
+    use crate::Tree;
+    use crate::engine::segments::index::Key;
+    use crate::engine::segments::index_file::{IndexedWrite, Seal};
+
+    #[test]
+    fn encoding_matches_golden_file() {
+        let key = Key::new(b"key").unwrap();
+        let index = IndexFile {
+            seal: Seal {
+                number: 3,
+                salt: 0x1122_3344_5566_7788,
+                file_bytes: 1 << 20,
+                end_frame: 90,
+            },
+            writes: vec![IndexedWrite::new(Tree::Points, key, None)],
+        };
+        let open_index = OpenIndex {
+            index,
+            end_offset: 8_192,
+        };
+        let mut file = GoldenFile::default();
+        file.push("the index", &frame::encode(FORMAT, &open_index));
+        file.assert_matches(env!("CARGO_MANIFEST_DIR"), "open-index-v4.bin");
+    }
+}

@@ -112,6 +112,15 @@ fn responses_match_golden_files() {
 }
 
 #[test]
+fn every_refusal_has_a_golden_file() {
+    quorate_faults::assert_every_variant!(
+        refusals().into_iter().map(|(_, refusal)| refusal),
+        Refusal: Protocol, ClusterMismatch, IdentityMismatch, UnexpectedNode, StaleIncarnation,
+        Removed, SameNodeId, Malformed
+    );
+}
+
+#[test]
 fn newer_format_is_refused_with_its_version_number() {
     let newer_hello = frame::encode_raw(Format::new(*b"QHEL", 2), &[]);
     let error = Hello::decode(&newer_hello).unwrap_err().to_string();
