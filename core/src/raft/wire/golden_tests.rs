@@ -165,11 +165,12 @@ fn responses() -> Vec<(&'static str, PeerResponse)> {
     ]
 }
 
-/// Reads a golden file. If `QUORATE_WRITE_GOLDEN` is set, overwrites it with `encoded` first.
+/// Reads a golden file. If it is missing and `QUORATE_WRITE_GOLDEN` is set, first creates it from
+/// `encoded`.
 fn read_golden(kind: &str, name: &str, encoded: &[u8]) -> Vec<u8> {
     let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let path = dir.join(format!("{kind}_{name}.v1.bin"));
-    if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
+    if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() && !path.exists() {
         std::fs::write(&path, encoded).unwrap();
     }
     std::fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
