@@ -28,6 +28,7 @@ use quorate_model::state::notice::Notice;
 use super::snapshots::Scenario;
 use super::values::*;
 use super::{CRATE_DIR, push_nested};
+use crate::samples::member;
 
 /// `scenario` supplies the values that only the state machine can build.
 fn changes(scenario: &Scenario) -> Vec<Change> {

@@ -37,7 +37,7 @@ use quorate_model::state::reply::Reply;
 
 use super::values::*;
 use super::{CRATE_DIR, push_nested};
-use crate::samples::{join, request};
+use crate::samples::{join, member, request};
 
 /// The number of variants of `Chunk` in `state/snapshot/chunk.rs`. A test there notices a new one.
 const METADATA_SECTIONS: u8 = 59;
