@@ -59,25 +59,30 @@ pub(super) fn choose_point(
     best
 }
 
-/// The offsets to compact before the Raft log can be purged up to `point`. Those that hold back the
-/// oldest entries come first.
+/// The offsets to compact before the Raft log can be purged up to `point`.
+///
+/// They are in the order of the entries that they hold back, which earlier compactions have made
+/// differ from that of the offsets. In any other order, the log would grow by whatever is copied
+/// while an older entry is still needed.
 pub(super) fn ranges(index: &IndexSnapshot, point: ShardIndex) -> Vec<Range<Offset>> {
-    let mut ranges: Vec<(ShardIndex, Range<Offset>)> = Vec::new();
-    // The point of the previous extent, if that is to be compacted.
-    let mut previous = None;
-    for extent in index.extents() {
-        let current = extent.point().filter(|held_back| *held_back <= point);
-        if let Some(current) = current {
-            let continues = previous.is_some_and(|previous| previous <= current);
-            match ranges.last_mut() {
-                Some((_, range)) if continues => range.end = extent.offsets.end,
-                _ => ranges.push((current, extent.offsets.clone())),
-            }
+    let mut extents = Vec::new();
+    for (position, extent) in index.extents().enumerate() {
+        if let Some(held_back) = extent.point().filter(|held_back| *held_back <= point) {
+            extents.push((held_back, position, extent.offsets.clone()));
         }
-        previous = current;
     }
-    ranges.sort_by_key(|(oldest, _)| *oldest);
-    ranges.into_iter().map(|(_, range)| range).collect()
+    extents.sort_by_key(|(held_back, position, _)| (*held_back, *position));
+
+    let mut ranges: Vec<Range<Offset>> = Vec::new();
+    let mut next_position = 0;
+    for (_, position, offsets) in extents {
+        match ranges.last_mut() {
+            Some(range) if position == next_position => range.end = offsets.end,
+            _ => ranges.push(offsets),
+        }
+        next_position = position + 1;
+    }
+    ranges
 }
 
 /// Selects the needed messages at the start of `range`, which must not be empty. May wait for the

@@ -317,11 +317,12 @@ impl World {
         });
     }
 
-    /// Compacts the shard up to one of its snapshot points.
-    fn compact(&mut self, choice: usize) {
+    /// Compacts the shard up to one of its snapshot points. Returns the purge point after each run.
+    fn compact(&mut self, choice: usize) -> Vec<ShardIndex> {
+        let mut purge_points = Vec::new();
         let points = self.machine.point_sizes();
         let Some(&(point, _)) = points.get(choice % points.len().max(1)) else {
-            return;
+            return purge_points;
         };
         let sessions = self.cluster.sessions_snapshot();
         let objects = ObjectTables::default();
@@ -345,9 +346,11 @@ impl World {
                     kept: kept.finish(plan.end),
                 })));
                 range.start = plan.end;
+                purge_points.push(self.machine.purge_point());
             }
         }
         assert!(self.machine.purge_point() >= point, "nothing can be purged");
+        purge_points
     }
 
     /// Purges the Raft log and starts a new machine. Returns how many entries that applied.
@@ -536,7 +539,7 @@ proptest! {
                     world.consume(name, Offset::new(next));
                 }
                 Action::Trim => world.trim(),
-                Action::Compact(choice) => world.compact(choice),
+                Action::Compact(choice) => drop(world.compact(choice)),
                 Action::Restart => _ = world.restart(),
             }
             world.check();
@@ -570,6 +573,22 @@ fn restart_applies_only_the_entries_after_the_newest_point() {
     assert!(world.restart() < 4);
     assert_eq!(world.take_disk_reads(), 0);
     assert_eq!(world.catch_up("archiver").0.len(), 3_999);
+}
+
+#[test]
+fn compaction_frees_space_as_it_passes_an_earlier_copy() {
+    let mut world = world_with_a_backlog();
+    world.compact(0);
+    for _ in 0..400 {
+        world.publish(["telemetry/1"; 10], None);
+    }
+
+    let newest = world.machine.point_sizes().len() - 1;
+    let purge_points = world.compact(newest);
+    let stalls = purge_points.chunk_by(|earlier, later| earlier == later);
+    let longest_stall = stalls.map(<[_]>::len).max().unwrap();
+    assert!(longest_stall <= 2, "{purge_points:?}");
+    world.check();
 }
 
 #[test]
