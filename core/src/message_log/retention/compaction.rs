@@ -7,7 +7,7 @@ use std::ops::Range;
 use quorate_model::ids::{Offset, ShardIndex};
 use quorate_model::message_log::{Addressees, FetchedMessage, MessageBatchWriter};
 
-use crate::message_log::index::{Expiry, IndexError, IndexSnapshot};
+use crate::message_log::index::{Expiry, Extent, IndexError, IndexSnapshot};
 use crate::message_log::retention::liveness::Liveness;
 
 /// A run is closed once it holds this much.
@@ -15,6 +15,9 @@ pub(crate) const RUN_BYTES: usize = 512 * 1024;
 pub(crate) const RUN_MESSAGES: usize = 8_192;
 /// A run replaces at most this many extents, so that space is freed as the compaction proceeds.
 const RUN_EXTENTS: usize = 16;
+/// The extents of this many snapshot points are copied in offset order, so the log can grow by as
+/// much. With a single point, what is appended during a compaction would remain in ever more runs.
+const WINDOW_POINTS: usize = 4;
 /// How many bytes may be copied for each that is freed, while the log is short of space. At other
 /// times it is one.
 const SHORT_COPY_RATIO: i128 = 8;
@@ -61,17 +64,23 @@ pub(super) fn choose_point(
 
 /// The offsets to compact before the Raft log can be purged up to `point`.
 ///
-/// They are in the order of the entries that they hold back, which earlier compactions have made
-/// differ from that of the offsets. In any other order, the log would grow by whatever is copied
-/// while an older entry is still needed.
+/// Those that hold back the oldest window of points come first. Earlier compactions have made that
+/// order differ from the one of the offsets, and the log grows by whatever is copied while an older
+/// entry is still needed.
 pub(super) fn ranges(index: &IndexSnapshot, point: ShardIndex) -> Vec<Range<Offset>> {
+    let held_back = |extent: &Extent| extent.point().filter(|held_back| *held_back <= point);
+    let mut points: Vec<ShardIndex> = index.extents().filter_map(held_back).collect();
+    points.sort_unstable();
+    points.dedup();
+
     let mut extents = Vec::new();
     for (position, extent) in index.extents().enumerate() {
-        if let Some(held_back) = extent.point().filter(|held_back| *held_back <= point) {
-            extents.push((held_back, position, extent.offsets.clone()));
+        if let Some(own) = held_back(extent) {
+            let window = points.partition_point(|other| *other < own) / WINDOW_POINTS;
+            extents.push((window, position, extent.offsets.clone()));
         }
     }
-    extents.sort_by_key(|(held_back, position, _)| (*held_back, *position));
+    extents.sort_by_key(|(window, position, _)| (*window, *position));
 
     let mut ranges: Vec<Range<Offset>> = Vec::new();
     let mut next_position = 0;

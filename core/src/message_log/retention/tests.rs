@@ -588,7 +588,7 @@ fn compaction_frees_space_as_it_passes_an_earlier_copy() {
     let stalls = purge_points.chunk_by(|earlier, later| earlier == later);
     let longest_stall = stalls.map(<[_]>::len).max().unwrap();
     assert!(longest_stall <= 2, "{purge_points:?}");
-    world.check();
+    assert_eq!(world.needed().len(), 8_000);
 }
 
 #[test]
