@@ -15,7 +15,8 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+const MIN_RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+const MAX_RELEASE_INTERVAL: Duration = Duration::from_secs(60);
 /// What is freed in one arena is of no use to the threads of another. glibc would create eight
 /// arenas for each CPU, whatever the memory.
 const MEMORY_PER_ARENA: u64 = 256 << 20;
@@ -55,7 +56,8 @@ pub(crate) fn tune(memory: Option<u64>) {
         let started = Instant::now();
         release_free_memory();
         // A large heap takes longer, during which other threads cannot allocate from it.
-        thread::sleep(RELEASE_INTERVAL.max(500 * started.elapsed()));
+        let pause = 500 * started.elapsed();
+        thread::sleep(pause.clamp(MIN_RELEASE_INTERVAL, MAX_RELEASE_INTERVAL));
     };
     let builder = thread::Builder::new().name(String::from("allocator"));
     if let Err(error) = builder.spawn(release) {
@@ -125,17 +127,20 @@ mod tests {
     /// The allocator and the resident memory belong to the process, so the test needs its own.
     #[test]
     fn memory_of_a_burst_is_returned_from_every_arena() {
+        const IS_CHILD: &str = "TEST_IS_ALLOCATOR_CHILD";
+        if std::env::var_os(IS_CHILD).is_some() {
+            return check_burst();
+        }
         let output = Command::new(std::env::current_exe().unwrap())
-            .args(["--ignored", "--exact", "allocator::tests::burst"])
+            .arg("memory_of_a_burst_is_returned_from_every_arena")
+            .env(IS_CHILD, "1")
             .output()
             .unwrap();
         let report = String::from_utf8_lossy(&output.stdout);
         assert!(report.contains("ok. 1 passed"), "{report}");
     }
 
-    #[test]
-    #[ignore = "runs in a process of its own, started by the test above"]
-    fn burst() {
+    fn check_burst() {
         const THREADS: usize = 8;
         const MEGABYTES_EACH: usize = 6;
         let resident_bytes = || ResourceUsage::read().unwrap().resident_bytes as usize;
