@@ -139,6 +139,7 @@ async fn check(global: &GlobalArgs, args: &HealthArgs) -> Result<Outcome, Failur
     }
     let safety = client.stop_safety(args.node.as_deref()).await?;
     let mut lines: Vec<String> = safety.groups.iter().map(describe).collect();
+    let is_only_core = safety.groups.iter().map(other_voters).max() == Some(0);
     let (problem, retry) = match safety.verdict {
         StopVerdict::Safe => {
             lines.push(String::from("safe to stop"));
@@ -148,6 +149,10 @@ async fn check(global: &GlobalArgs, args: &HealthArgs) -> Result<Outcome, Failur
             let problem = unavailable("not safe to stop: other cores are catching up");
             let problem = problem.with_hint("wait for them with --wait");
             (Some(problem), Retry::Always)
+        }
+        StopVerdict::NoMajority if args.only_catch_up && is_only_core => {
+            lines.push(String::from("no other core to wait for"));
+            (None, Retry::Never)
         }
         StopVerdict::NoMajority => {
             let problem = unavailable("not safe to stop: a Raft group would lose its majority");
@@ -168,6 +173,10 @@ async fn check(global: &GlobalArgs, args: &HealthArgs) -> Result<Outcome, Failur
     })
 }
 
+fn other_voters(group: &GroupSafety) -> usize {
+    group.caught_up.len() + group.catching_up.len() + group.damaged.len() + group.absent.len()
+}
+
 fn describe(group: &GroupSafety) -> String {
     let sign = if group.verdict == StopVerdict::Safe {
         '+'
@@ -179,7 +188,7 @@ fn describe(group: &GroupSafety) -> String {
         None => String::from("metadata"),
     };
     let caught_up = group.caught_up.len();
-    let others = caught_up + group.catching_up.len() + group.damaged.len() + group.absent.len();
+    let others = other_voters(group);
     let mut line = format!("[{sign}] {name}: {caught_up} of {others} other voters have caught up");
     for (label, nodes) in [
         ("catching up", &group.catching_up),

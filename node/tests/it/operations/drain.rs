@@ -88,11 +88,15 @@ fn drain_can_check_that_its_node_is_safe_to_stop() {
         "drained: 0 clients moved\nsafe to stop\n"
     );
 
-    // No core is catching up, so waiting cannot help.
+    // The hook of a cluster's only pod succeeds, although the cluster stops with it.
     let of_core = core.cli(drain);
-    assert_ne!(of_core.code, 0);
+    assert_eq!(of_core.code, 0, "{of_core:?}");
     assert!(of_core.stdout.starts_with("drained"), "{of_core:?}");
-    assert!(of_core.stderr.contains("lose its majority"), "{of_core:?}");
+    assert!(of_core.stdout.ends_with("to wait for\n"), "{of_core:?}");
+
+    let check = core.cli("node health --safe-to-stop");
+    assert_ne!(check.code, 0);
+    assert!(check.stderr.contains("lose its majority"), "{check:?}");
 }
 
 #[test]
