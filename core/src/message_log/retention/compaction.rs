@@ -1,6 +1,7 @@
 //! Plans compactions. A Raft log is purged oldest first, so garbage is freed only by copying the
 //! needed messages of all entries up to it.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -16,7 +17,7 @@ pub(crate) const RUN_MESSAGES: usize = 8_192;
 /// A run replaces at most this many extents, so that space is freed as the compaction proceeds.
 const RUN_EXTENTS: usize = 16;
 /// The extents of this many snapshot points are copied in offset order, so the log can grow by as
-/// much. With a single point, what is appended during a compaction would remain in ever more runs.
+/// much. The fewer they are, the more small runs remain of what is appended during a compaction.
 const WINDOW_POINTS: usize = 4;
 /// How many bytes may be copied for each that is freed, while the log is short of space. At other
 /// times it is one.
@@ -76,7 +77,9 @@ pub(super) fn ranges(index: &IndexSnapshot, point: ShardIndex) -> Vec<Range<Offs
     let mut extents = Vec::new();
     for (position, extent) in index.extents().enumerate() {
         if let Some(own) = held_back(extent) {
-            let window = points.partition_point(|other| *other < own) / WINDOW_POINTS;
+            // Counting from the newest point keeps the windows the same after an interruption.
+            let newer_points = points.len() - points.partition_point(|other| *other <= own);
+            let window = Reverse(newer_points / WINDOW_POINTS);
             extents.push((window, position, extent.offsets.clone()));
         }
     }

@@ -319,17 +319,23 @@ impl World {
 
     /// Compacts the shard up to one of its snapshot points. Returns the purge point after each run.
     fn compact(&mut self, choice: usize) -> Vec<ShardIndex> {
-        let mut purge_points = Vec::new();
         let points = self.machine.point_sizes();
         let Some(&(point, _)) = points.get(choice % points.len().max(1)) else {
-            return purge_points;
+            return Vec::new();
         };
+        let purge_points = self.compact_until_interrupted(point, usize::MAX);
+        assert!(self.machine.purge_point() >= point, "nothing can be purged");
+        purge_points
+    }
+
+    fn compact_until_interrupted(&mut self, point: ShardIndex, runs: usize) -> Vec<ShardIndex> {
+        let mut purge_points = Vec::new();
         let sessions = self.cluster.sessions_snapshot();
         let objects = ObjectTables::default();
         let mut liveness = Liveness::new(&sessions, &objects, 0);
         let index = self.index();
         for mut range in compaction::ranges(&index, point) {
-            while !range.is_empty() {
+            while !range.is_empty() && purge_points.len() < runs {
                 let plan =
                     compaction::plan_run(&index, &mut liveness, self.expiry(), range.clone());
                 let plan = plan.unwrap();
@@ -349,7 +355,6 @@ impl World {
                 purge_points.push(self.machine.purge_point());
             }
         }
-        assert!(self.machine.purge_point() >= point, "nothing can be purged");
         purge_points
     }
 
@@ -584,11 +589,71 @@ fn compaction_frees_space_as_it_passes_an_earlier_copy() {
     }
 
     let newest = world.machine.point_sizes().len() - 1;
-    let purge_points = world.compact(newest);
+    assert_frees_space_steadily(&world.compact(newest));
+    assert_eq!(world.needed().len(), 8_000);
+}
+
+#[track_caller]
+fn assert_frees_space_steadily(purge_points: &[ShardIndex]) {
     let stalls = purge_points.chunk_by(|earlier, later| earlier == later);
     let longest_stall = stalls.map(<[_]>::len).max().unwrap();
     assert!(longest_stall <= 2, "{purge_points:?}");
-    assert_eq!(world.needed().len(), 8_000);
+}
+
+/// Publishes `messages`, and then copies the oldest point `copies` times, each time followed by
+/// `appends` new messages.
+fn copy_a_backlog(world: &mut World, messages: usize, copies: usize, appends: usize) {
+    for _ in 0..messages {
+        world.publish(["t"], None);
+    }
+    for _ in 0..copies {
+        world.compact(0);
+        for _ in 0..appends {
+            world.publish(["t"], None);
+        }
+    }
+}
+
+#[test]
+fn compaction_frees_space_where_runs_alternate_with_appends() {
+    let mut world = World::new();
+    world.subscribe("a1", "t");
+    copy_a_backlog(&mut world, 400, 100, 3);
+
+    let newest = world.machine.point_sizes().len() - 1;
+    assert_frees_space_steadily(&world.compact(newest));
+    world.check();
+}
+
+#[test]
+fn compaction_frees_space_although_it_is_interrupted() {
+    let mut world = World::new();
+    world.subscribe("a1", "t");
+    // The oldest point then has the highest offsets.
+    copy_a_backlog(&mut world, 400, 99, 0);
+
+    let &(newest, _) = world.machine.point_sizes().last().unwrap();
+    let mut purge_points = Vec::new();
+    while world.machine.purge_point() < newest {
+        let step = world.compact_until_interrupted(newest, 1);
+        assert_eq!(step.len(), 1);
+        purge_points.extend(step);
+    }
+    assert_frees_space_steadily(&purge_points);
+    world.check();
+}
+
+#[test]
+fn compaction_merges_runs_that_alternate_with_appends() {
+    let mut world = World::new();
+    world.subscribe("a1", "t");
+    for round in 0..4 {
+        copy_a_backlog(&mut world, 64, 16, 3);
+        world.compact(world.machine.point_sizes().len() - 1);
+        let runs = world.machine.state().runs_after(Offset::default()).count();
+        assert!(runs <= 24, "{runs} runs after round {round}");
+    }
+    world.check();
 }
 
 #[test]
