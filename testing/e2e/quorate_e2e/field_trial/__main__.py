@@ -51,12 +51,18 @@ def parse_arguments():
 
 
 def schedule(names, minutes, random):
-    """Yields all incidents at least once."""
+    """Yields all incidents once, and then further rounds until the time is up."""
+
+    def new_round():
+        return names or random.sample(list(INCIDENTS), len(INCIDENTS))
+
     end = monotonic() + minutes * 60
+    yield from new_round()
     while True:
-        yield from names or random.sample(list(INCIDENTS), len(INCIDENTS))
-        if monotonic() >= end:
-            return
+        for name in new_round():
+            if monotonic() >= end:
+                return
+            yield name
 
 
 def report(judge, findings):
