@@ -116,7 +116,8 @@ fn set(_: Parameter, _: i32) {}
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 fn trim() {}
 
-#[cfg(all(test, target_os = "linux", target_env = "gnu"))]
+#[cfg(test)]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod tests {
     use std::process::Command;
     use std::sync::Barrier;
