@@ -69,7 +69,8 @@ impl TestCa {
     }
 
     /// Like [`Self::issue_client_identity`], but signed by an intermediate CA that is valid until
-    /// `expires`. The chain also has an unneeded CA, which expired in 2001.
+    /// `expires`, and is written to `NAME-ca.pem`. The chain also has an unneeded CA, which expired
+    /// in 2001.
     pub fn issue_through_intermediate(&self, name: &str, expires: SystemTime) -> ClientIdentity {
         let intermediate = |name: &str, not_after| {
             let key = KeyPair::generate().unwrap();
@@ -81,6 +82,7 @@ impl TestCa {
             (certificate, Issuer::new(params, key))
         };
         let (needed, issuer) = intermediate("Issuing CA", expires.into());
+        fs::write(self.file_path(&format!("{name}-ca.pem")), needed.pem()).unwrap();
         let (unneeded, _) = intermediate("Retired CA", date_time_ymd(2001, 1, 1));
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();

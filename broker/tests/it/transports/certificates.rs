@@ -528,6 +528,41 @@ fn expiry_of_a_ca_that_a_client_sends_but_does_not_need_spares_it() {
 }
 
 #[test]
+fn expiry_of_a_chain_follows_changes_of_the_trusted_cas() {
+    let ca = TestCa::generate();
+    let bundle = ca.file_path("bundle.pem");
+    let pem = |file: &str| fs::read_to_string(ca.file_path(file)).unwrap();
+    fs::write(&bundle, pem("ca.pem")).unwrap();
+    let broker = tls_broker(ListenerTls {
+        client_ca: Some(bundle.clone()),
+        ..requiring_certificates(&ca)
+    });
+    let trust = |cas: String| {
+        fs::write(&bundle, cas).unwrap();
+        broker.broker().configurator().reload_files().unwrap();
+    };
+    let now = SystemTime::now();
+    broker.control_plane.stop_time_of_day(now);
+    let expires = now + Duration::from_secs(3_600);
+    let [mut anchored, mut lapsed] = ["a", "b"].map(|name| {
+        let identity = ca.issue_through_intermediate(name, expires);
+        let config = ca.client_config_with(&[&TLS13], Some(identity), &[]);
+        tls_connector(config).client(broker.address, name)
+    });
+
+    // The logins' timers have an hour left. One that is set from now on has at most a second.
+    broker.control_plane.stop_time_of_day(expires);
+    // A CA in `client_ca` ends the path, so its own expiry does not count.
+    trust(pem("ca.pem") + &pem("a-ca.pem"));
+    lapsed.expect_disconnect(ReasonCode::NotAuthorized);
+    anchored.expect_nothing_pending();
+
+    // The root still vouches for the client, but only through the intermediate CA.
+    trust(pem("ca.pem"));
+    anchored.expect_disconnect(ReasonCode::NotAuthorized);
+}
+
+#[test]
 fn certificate_expires_by_the_clock_of_the_cluster() {
     let ca = TestCa::generate();
     let broker = tls_broker(requiring_certificates(&ca));
