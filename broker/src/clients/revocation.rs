@@ -55,8 +55,8 @@ impl RevocationHandler<'_> {
         true
     }
 
-    /// Like [`Self::sweep_next`], for doubtful certificates. Verifying them all can take minutes, so
-    /// they have a sweep of their own, which delays no ban.
+    /// Like [`Self::sweep_next`], for certificates that are doubtful or whose expiry is outdated.
+    /// Verifying them all can take minutes, so they have a sweep of their own, which delays no ban.
     pub(crate) fn verify_next(&mut self) -> bool {
         let Some(session) = self.certificate_sweep.next_slot().map(SessionKey) else {
             return false;
@@ -69,15 +69,21 @@ impl RevocationHandler<'_> {
             return true;
         };
         let state = authorization::certificate_state(self.shared, self.connections, key);
-        if state != CertificateState::Doubtful {
-            return true;
+        if state == CertificateState::Doubtful {
+            self.certificate_sweep.spend(SLOTS_PER_VERIFICATION);
+            if !authorization::verify_certificate(self.shared, self.connections, key) {
+                tracing::debug!("disconnecting client: its listener no longer trusts its CA");
+                let reason = ReasonCode::NotAuthorized;
+                self.sessions
+                    .disconnect(session, reason, self.connections, self.turn);
+                return true;
+            }
         }
-        self.certificate_sweep.spend(SLOTS_PER_VERIFICATION);
-        if !authorization::verify_certificate(self.shared, self.connections, key) {
-            tracing::debug!("disconnecting client: its listener no longer trusts its CA");
-            let reason = ReasonCode::NotAuthorized;
-            self.sessions
-                .disconnect(session, reason, self.connections, self.turn);
+        let entry = &mut self.sessions[session];
+        if authorization::is_expiry_outdated(self.shared, self.connections, entry) {
+            self.certificate_sweep.spend(SLOTS_PER_VERIFICATION);
+            authorization::update_expiry(self.shared, self.connections, entry);
+            self.sessions.arm_timer(session, self.turn);
         }
         true
     }
@@ -116,7 +122,9 @@ impl RevocationHandler<'_> {
         let certificate = entry.connection.map_or(CertificateState::Valid, |key| {
             authorization::certificate_state(self.shared, self.connections, key)
         });
-        if certificate == CertificateState::Doubtful {
+        if certificate == CertificateState::Doubtful
+            || authorization::is_expiry_outdated(self.shared, self.connections, entry)
+        {
             self.certificate_sweep.restart(self.sessions.slot_count());
         }
         let sessions = &mut *self.sessions;

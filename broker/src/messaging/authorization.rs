@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use quorate_auth::Refusal;
 use quorate_listener::{ClientNames, Layers, ReloadableTls};
 use quorate_model::access::{Client, Decision, Permissions, Policy, Principal, Reason, UserName};
-use quorate_model::ids::{TenantId, Timestamp};
+use quorate_model::ids::TenantId;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::topic::reserved::reserved_prefix;
 use quorate_mqtt::reason::ReasonCode;
@@ -161,17 +161,36 @@ fn certificate<'a>(
     names.is_verified_here().then_some((tls, names))
 }
 
-/// `None` unless this node has verified a certificate of the connection's client. This may verify
-/// signatures.
-pub(crate) fn certificate_expiry(
+/// Determines when the credentials of a connected client expire. The caller must then arm the
+/// session's timer. This may verify signatures.
+pub(crate) fn update_expiry(shared: &Shared, connections: &Connections, entry: &mut SessionEntry) {
+    let Some(connection) = entry.connection.and_then(|key| connections.get(key)) else {
+        return;
+    };
+    let certificate = certificate(shared, connection);
+    // Read first, so that a change during the verification leaves the expiry outdated.
+    let ca_changes = certificate.map_or(0, |(tls, _)| tls.ca_changes());
+    let chain = connection.layers().and_then(Layers::peer_certificates);
+    let certificate_expiry = certificate.and_then(|(tls, names)| tls.expiry_of(names, chain));
+    let expires = entry.access.identity().expires(certificate_expiry);
+    let expires = expires.map_or(MonotonicTime::NEVER, |time| shared.monotonic_at(time));
+    entry.access.set_expires(expires, ca_changes);
+}
+
+/// Whether the listener's CAs have changed since [`update_expiry`], and that may have moved the
+/// expiry of the client's chain.
+pub(crate) fn is_expiry_outdated(
     shared: &Shared,
     connections: &Connections,
-    key: ConnectionKey,
-) -> Option<Timestamp> {
-    let connection = connections.get(key)?;
-    let (tls, names) = certificate(shared, connection)?;
-    let chain = connection.layers().and_then(Layers::peer_certificates);
-    tls.expiry_of(names, chain)
+    entry: &SessionEntry,
+) -> bool {
+    let Some(connection) = entry.connection.and_then(|key| connections.get(key)) else {
+        return false;
+    };
+    let Some((tls, names)) = certificate(shared, connection) else {
+        return false;
+    };
+    names.early_ca_expiry().is_some() && entry.access.ca_changes() != tls.ca_changes()
 }
 
 /// Whether a topic or filter must be refused for its prefix. This is logged, because MQTT 3 cannot

@@ -81,6 +81,13 @@ impl ClientNames {
         !self.chain.is_empty()
     }
 
+    /// When the first of the sent CAs expires, if that is before the client's certificate. Only
+    /// then does it depend on the trusted CAs how long the client is accepted.
+    pub fn early_ca_expiry(&self) -> Option<Timestamp> {
+        let expires = self.expires?;
+        self.ca_expires.filter(|time| *time < expires)
+    }
+
     /// The name of type `kind`, if the certificate has one.
     pub fn get(&self, kind: CertificateName) -> Option<&str> {
         let name = match kind {

@@ -28,6 +28,8 @@ pub struct ReloadableTls {
     authorities: Mutex<Arc<Authorities>>,
     /// How often `authorities` have lost a CA. Wraps around.
     ca_removals: AtomicU16,
+    /// How often they have lost or gained one. Wraps around.
+    ca_changes: AtomicU16,
     revocations: Arc<RwLock<Revocations>>,
     expiries: Mutex<Vec<(&'static str, Expiry)>>,
 }
@@ -47,6 +49,7 @@ impl ReloadableTls {
             current: Mutex::new(loaded.server),
             authorities: Mutex::new(loaded.authorities),
             ca_removals: AtomicU16::new(0),
+            ca_changes: AtomicU16::new(0),
             revocations,
             expiries: Mutex::new(loaded.expiries),
         })
@@ -67,10 +70,11 @@ impl ReloadableTls {
         !loaded.authorities.include(&self.authorities.lock())
     }
 
-    /// Returns whether the revocations have changed or a CA is gone, so that connected clients must
-    /// be checked.
+    /// Returns whether the revocations or the CAs have changed, so that connected clients must be
+    /// checked.
     pub fn replace(&self, loaded: LoadedTls) -> bool {
         let has_lost_ca = self.would_lose_ca(&loaded);
+        let has_gained_ca = !self.authorities.lock().include(&loaded.authorities);
         let has_changed = *self.revocations.read() != loaded.revocations;
         *self.revocations.write() = loaded.revocations;
         *self.authorities.lock() = loaded.authorities;
@@ -79,13 +83,21 @@ impl ReloadableTls {
         if has_lost_ca {
             self.ca_removals.fetch_add(1, Ordering::Release);
         }
+        if has_lost_ca || has_gained_ca {
+            self.ca_changes.fetch_add(1, Ordering::Release);
+        }
         *self.expiries.lock() = loaded.expiries;
-        has_changed || has_lost_ca
+        has_changed || has_lost_ca || has_gained_ca
     }
 
     /// When this changes, the certificates that were accepted before must be verified again.
     pub fn ca_removals(&self) -> u16 {
         self.ca_removals.load(Ordering::Acquire)
+    }
+
+    /// When this changes, so may the result of [`Self::expiry_of`].
+    pub fn ca_changes(&self) -> u16 {
+        self.ca_changes.load(Ordering::Acquire)
     }
 
     /// Whether the lists in force revoke the client's certificate or one of its intermediates.
@@ -114,7 +126,7 @@ impl ReloadableTls {
         chain: Option<&[CertificateDer<'static>]>,
     ) -> Option<Timestamp> {
         let expires = client.expires?;
-        let Some(ca_expires) = client.ca_expires.filter(|time| *time < expires) else {
+        let Some(ca_expires) = client.early_ca_expiry() else {
             return Some(expires);
         };
         let chain = chain.unwrap_or(&client.quic_certificates);

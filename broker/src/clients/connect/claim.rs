@@ -31,7 +31,6 @@ use quorate_mqtt::codec::UserProperties;
 use quorate_mqtt::packet::{CLUSTER_PROPERTY, Packet, VERSION_PROPERTY};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{ConnectParams, DisconnectReason, Session};
-use quorate_mqtt::time::MonotonicTime;
 
 use super::refusal::Applicant;
 use super::waiting::WaitingConnections;
@@ -825,10 +824,6 @@ impl ClaimHandler<'_> {
         let client = params.client_id.clone();
         let has_will = params.will.is_some();
         let account = self.shared.quotas.account(Holder::of(&identity));
-        let certificate_expiry =
-            authorization::certificate_expiry(self.shared, self.connections, key);
-        let expires = identity.expires(certificate_expiry);
-        let expires = expires.map_or(MonotonicTime::NEVER, |time| self.shared.monotonic_at(time));
         // A delayed will is cancelled if the client resumes its session in time.
         let mut is_will_due = previous_will
             .as_ref()
@@ -872,7 +867,6 @@ impl ClaimHandler<'_> {
         entry.has_stored_will = has_will;
         entry.connect_seq = connect_seq;
         entry.filters.charge_to(account);
-        entry.access.set_expires(expires);
         presence::on_connected(entry, clean_start, self.shared, self.turn);
         if let Some(session_grant) = session_grant {
             let stored_since = withholding.login.since;
@@ -886,6 +880,7 @@ impl ClaimHandler<'_> {
         let addr = self.turn.addr(session);
         let entry = &mut self.sessions[session];
         delivery::set_connection(self.shared, addr, entry, Some(key));
+        authorization::update_expiry(self.shared, self.connections, entry);
         self.sessions.arm_timer(session, self.turn);
         authorization::refresh(
             session,

@@ -28,6 +28,8 @@ pub(crate) struct SessionAccess {
     identity: Identity,
     /// When the client's token, login or certificate expires.
     expires: MonotonicTime,
+    /// The listener's count of CA changes before `expires` was determined.
+    ca_changes: u16,
     /// The version of the policy that `restrictions` reflects; 0 for none.
     policy_version: u64,
     /// `None` if the client may do anything, and has never been restricted.
@@ -57,6 +59,7 @@ impl SessionAccess {
         Self {
             identity,
             expires: MonotonicTime::NEVER,
+            ca_changes: 0,
             policy_version: 0,
             restrictions: None,
             checks_deliveries: false,
@@ -96,8 +99,13 @@ impl SessionAccess {
         self.expires
     }
 
-    pub(crate) const fn set_expires(&mut self, expires: MonotonicTime) {
+    pub(crate) const fn ca_changes(&self) -> u16 {
+        self.ca_changes
+    }
+
+    pub(crate) const fn set_expires(&mut self, expires: MonotonicTime, ca_changes: u16) {
         self.expires = expires;
+        self.ca_changes = ca_changes;
     }
 
     pub(crate) const fn policy_version(&self) -> u64 {
