@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
@@ -116,6 +116,21 @@ impl TestCa {
             chain,
             key: PrivateKeyDer::Pkcs8(key.serialize_der().into()),
         }
+    }
+
+    /// A valid chain through an intermediate CA, whose certificate follows `count` self-signed ones
+    /// with the same name. A verifier tries those in every order.
+    pub fn issue_behind_namesakes(&self, name: &str, count: usize) -> ClientIdentity {
+        let expires = SystemTime::now() + Duration::from_secs(3_600);
+        let mut identity = self.issue_through_renewed_ca(name, &[expires]);
+        let mut ca = CertificateParams::default();
+        ca.distinguished_name.push(DnType::CommonName, "Issuing CA");
+        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        for _ in 0..count {
+            let namesake = ca.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            identity.chain.insert(1, namesake.der().clone());
+        }
+        identity
     }
 
     /// Writes `clients.crl`, a list that revokes the client certificates of `names` and was due

@@ -72,15 +72,16 @@ impl Certificate {
     /// Requires a client certificate.
     fn acceptor(&self) -> TlsAcceptor {
         let cert = CertificateDer::from_pem_slice(self.cert.as_bytes()).unwrap();
+        let chain = CertificateDer::pem_slice_iter(self.cert.as_bytes()).map(Result::unwrap);
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).unwrap();
         let mut roots = RootCertStore::empty();
-        roots.add(cert.clone()).unwrap();
+        roots.add(cert).unwrap();
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
         let config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_client_cert_verifier(verifier.build().unwrap())
-            .with_single_cert(vec![cert], key)
+            .with_single_cert(chain.collect(), key)
             .unwrap();
         TlsAcceptor::from(Arc::new(config))
     }
@@ -153,6 +154,32 @@ async fn server_behind_a_tunnel_must_have_the_right_ca_and_name() {
         };
         let (result, ()) = tokio::join!(get(&client, "/"), script);
         assert!(matches!(result, Err(HttpError::Handshake { .. })), "{url}");
+    }
+}
+
+#[tokio::test]
+async fn server_whose_chain_has_too_many_paths_or_certificates_is_refused() {
+    let peer = Peer::bind().await;
+    let trusted = Certificate::generate();
+    // All have the same name, but different keys.
+    let namesakes = [(); 4].map(|()| Certificate::generate().cert).concat();
+    // Copies of a certificate that is in a path do not continue it.
+    let copies = |count| trusted.cert.repeat(count);
+    for (cas, is_accepted) in [(copies(64), true), (copies(65), false), (namesakes, false)] {
+        let presented = Certificate {
+            cert: trusted.cert.clone() + &cas,
+            key: trusted.key.clone(),
+        };
+        let client = peer.proxied_client("https://server.test", &trusted.options());
+        let script = async {
+            let mut stream = peer.accept().await;
+            answer(&mut stream, TUNNEL_OPEN).await;
+            if let Ok(mut stream) = presented.acceptor().accept(stream).await {
+                answer(&mut stream, OK).await;
+            }
+        };
+        let (result, ()) = tokio::join!(get(&client, "/"), script);
+        assert_eq!(result.is_ok(), is_accepted, "{result:?}");
     }
 }
 

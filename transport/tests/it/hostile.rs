@@ -4,8 +4,12 @@
 //! The attacker uses join connections, which need no certificate.
 
 use std::net::UdpSocket;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use quinn::crypto::rustls::QuicClientConfig;
+use quorate_outbound::TlsOptions;
+use quorate_test_support::ca::TestCa;
 use quorate_test_support::transport::{HANG_TIMEOUT, SECOND, test_config};
 use quorate_transport::{JoinConnectionError, Service, Trust};
 
@@ -40,6 +44,31 @@ async fn handshake_flood_does_not_lock_out_members() {
     assert!(connections.iter().any(Result::is_ok));
     peer.call(&target, Service::Raft, 1).await.unwrap();
     drop(connections);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn chain_with_too_many_paths_is_refused_without_a_search() {
+    let (peer, target) = start_pair();
+    let ca = TestCa::generate();
+    let identity = ca.issue_behind_namesakes("attacker", 4);
+    let presenting = ca.client_config_with(&[&rustls::version::TLS13], Some(identity), &[]);
+    let options = TlsOptions {
+        trust: quorate_outbound::Trust::AnyCertificate,
+        identity: None,
+    };
+    let mut tls = options.client_config().unwrap();
+    tls.client_auth_cert_resolver = Arc::clone(&presenting.client_auth_cert_resolver);
+    tls.alpn_protocols = vec![b"quorate-admission/11".to_vec()];
+    let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
+    let endpoint = quinn::Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
+    let connecting = endpoint.connect_with(config, target.address.parse().unwrap(), "node");
+    // A client completes its handshake before the server has seen its certificate.
+    let error = match connecting.unwrap().await {
+        Ok(connection) => connection.closed().await,
+        Err(error) => error,
+    };
+    assert_contains(&error, "TooManyPaths");
+    peer.call(&target, Service::Raft, 1).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

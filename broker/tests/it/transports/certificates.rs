@@ -528,6 +528,22 @@ fn expiry_of_a_ca_that_a_client_sends_but_does_not_need_spares_it() {
 }
 
 #[test]
+fn chain_with_too_many_paths_is_refused_although_one_is_valid() {
+    let ca = TestCa::generate();
+    let broker = tls_broker(requiring_certificates(&ca));
+    for version in [&TLS12, &TLS13] {
+        let connector = |namesakes| {
+            let identity = ca.issue_behind_namesakes("a", namesakes);
+            tls_connector(ca.client_config_with(&[version], Some(identity), &[]))
+        };
+        // These have 31 and 129 paths.
+        expect_served(&broker, &connector(3));
+        let error = handshake_error(&broker, &connector(4));
+        assert!(error.contains("CertificateUnknown"), "{error}");
+    }
+}
+
+#[test]
 fn expiry_of_a_chain_follows_changes_of_the_trusted_cas() {
     let ca = TestCa::generate();
     let bundle = ca.file_path("bundle.pem");
