@@ -3,6 +3,7 @@
 //! | Module | Responsibility |
 //! | --- | --- |
 //! | `tls` | [`TlsOptions`], and the [`provider`] behind every TLS and QUIC connection. |
+//! | `chain` | [`check_chain_limits`], which precedes every verification of a peer's certificate. |
 //! | `proxy` | [`Proxies`]: which forward proxy, if any, leads to a server. |
 //! | `resolver` | [`Resolver`]: name lookups, apart from other blocking work. |
 //! | `reach` | [`Reach`]: the addresses that a client may connect to. |
@@ -12,6 +13,7 @@
 //! Nothing here is generic and every future is boxed, so that hyper's client is compiled once, in
 //! this crate. No error quotes a request, a PEM file or a proxy's credentials.
 
+mod chain;
 mod client;
 mod connector;
 mod error;
@@ -22,6 +24,7 @@ mod resolver;
 mod tests;
 mod tls;
 
+pub use self::chain::check_chain_limits;
 pub use self::client::{Body, HttpClient, HttpFuture};
 pub use self::error::HttpError;
 pub use self::proxy::{InvalidProxy, Proxies};

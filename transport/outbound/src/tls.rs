@@ -5,12 +5,16 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{
     CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
 };
+use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+
+use crate::chain::check_chain_limits;
 
 static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
@@ -95,16 +99,16 @@ impl<'a> TlsOptions<'a> {
         else {
             unreachable!("the provider supports the default TLS versions");
         };
-        let builder = match self.trust {
-            Trust::SystemRoots => builder.with_root_certificates(system_roots()?),
-            Trust::Ca(ca) => builder.with_root_certificates(ca.roots()?),
-            Trust::AnyCertificate => {
-                let verifier = AnyCertificate(provider().signature_verification_algorithms);
-                builder
-                    .dangerous()
-                    .with_custom_certificate_verifier(Arc::new(verifier))
-            }
+        let roots = match self.trust {
+            Trust::SystemRoots => Some(system_roots()?),
+            Trust::Ca(ca) => Some(ca.roots()?),
+            Trust::AnyCertificate => None,
         };
+        let algorithms = provider().signature_verification_algorithms;
+        let verifier = Arc::new(ServerVerifier { roots, algorithms });
+        let builder = builder
+            .dangerous()
+            .with_custom_certificate_verifier(verifier);
         let Some(Identity { cert, key }) = self.identity else {
             return Ok(builder.with_no_client_auth());
         };
@@ -183,18 +187,36 @@ impl fmt::Display for Pem<'_> {
     }
 }
 
+/// The checks of rustls' own verifier, after [`check_chain_limits`].
 #[derive(Debug)]
-struct AnyCertificate(WebPkiSupportedAlgorithms);
+struct ServerVerifier {
+    /// `None` accepts any certificate.
+    roots: Option<Arc<RootCertStore>>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
 
-impl ServerCertVerifier for AnyCertificate {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
         _: &[u8],
-        _: UnixTime,
+        now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        if let Some(roots) = &self.roots {
+            check_chain_limits(end_entity, intermediates)?;
+            let parsed = ParsedCertificate::try_from(end_entity)?;
+            let algorithms = self.algorithms.all;
+            verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                roots,
+                intermediates,
+                now,
+                algorithms,
+            )?;
+            verify_server_name(&parsed, name)?;
+        }
         Ok(ServerCertVerified::assertion())
     }
 
@@ -204,7 +226,7 @@ impl ServerCertVerifier for AnyCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.0)
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -213,10 +235,10 @@ impl ServerCertVerifier for AnyCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.0)
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
+        self.algorithms.supported_schemes()
     }
 }

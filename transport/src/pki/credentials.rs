@@ -15,7 +15,9 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig};
 
 use crate::pki::identity::{IdentityError, PeerIdentity};
-use crate::pki::verifier::{ChainVerifier, Roots, Trust, UntrustedReason, verify_node_chain};
+use crate::pki::verifier::{
+    ChainVerifier, LimitedClientVerifier, Roots, Trust, UntrustedReason, verify_node_chain,
+};
 
 /// ALPN protocol for connections between members. Both sides present a certificate.
 ///
@@ -123,7 +125,7 @@ impl Credentials {
         let mut config = ServerConfig::builder_with_details(provider, time)
             .with_protocol_versions(&[&TLS13])
             .map_err(tls_error)?
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(Arc::new(LimitedClientVerifier(verifier)))
             .with_single_cert(self.chain(), self.key.clone_key())
             .map_err(tls_error)?;
         config.alpn_protocols = vec![PEER_PROTOCOL.to_vec(), ADMISSION_PROTOCOL.to_vec()];

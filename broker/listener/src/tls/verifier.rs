@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+use quorate_outbound::check_chain_limits;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -45,6 +46,7 @@ impl ClientCertVerifier for ClientVerifier {
         if self.v1_cas.is_none() && predates_v3(end_entity) {
             return Err(V1Refusal::Version1NotAllowed.into());
         }
+        check_chain_limits(end_entity, intermediates)?;
         let verified = match V1Certificate::parse(end_entity).zip(self.v1_cas.as_deref()) {
             Some((certificate, cas)) => {
                 certificate.verify(cas, &self.algorithms, now)?;
