@@ -438,4 +438,65 @@ mod tests {
         let rendered = message.render(&template, None, None, &fields, &fields);
         assert_eq!(rendered.unwrap(), b"acme a/b meter meter");
     }
+
+    fn message<'a>(topic: &'a str, payload: &'a str) -> Message<'a> {
+        let record = Record {
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            publisher: None,
+            expires: None,
+            author: Author::default(),
+            delay: None,
+            properties: &[],
+            payload: payload.as_bytes(),
+        };
+        let time = Timestamp::default();
+        Message::new(
+            MessageId::new(time, 0, 0),
+            "acme".into(),
+            topic,
+            record,
+            time,
+        )
+    }
+
+    #[test]
+    fn outputs_pay_for_a_long_topic_that_a_sink_would_repeat() {
+        let rule = parse_rule(r##"FOREACH payload DO item FROM "#""##).unwrap();
+        let schemas = Schemas::default();
+        let count_outputs = |topic_bytes, elements: usize| {
+            let topic = "t".repeat(topic_bytes);
+            let payload = format!("[{}1]", "1,".repeat(elements - 1));
+            let message = message(&topic, &payload);
+            let fields = message.fields("node", false);
+            let now = Timestamp::default();
+            let outputs = message.evaluate(&rule, &fields, now, &schemas, Context::default());
+            outputs.map(|outputs| outputs.len())
+        };
+        assert_eq!(count_outputs(1_000, 10_000), Ok(10_000));
+        assert_eq!(count_outputs(60_000, 100), Ok(100));
+        let error = count_outputs(60_000, 10_000).unwrap_err().to_string();
+        assert!(error.contains("topic and properties"), "{error}");
+    }
+
+    #[test]
+    fn outputs_share_what_a_template_takes_from_their_message() {
+        let text = "${payload.a}/${payload.b}/${id}";
+        let template = Template::parse(text, FIELDS, Escape::None).unwrap();
+        let first = message("t", r#"{"a":1,"b":2}"#);
+        let render = |element, output: &str, fields: &Value<'_>| {
+            let output = Value::from_json(output.as_bytes()).unwrap();
+            let rendered = first.render(&template, None, Some(element), &output, fields);
+            String::from_utf8(rendered.unwrap()).unwrap()
+        };
+        let fields = first.fields("node", false);
+        assert_eq!(render(0, "{}", &fields), format!("1/2/{}-0000", first.id));
+        // This would fail if the payload were parsed again.
+        let unparsable = message("t", "?");
+        let fields = unparsable.fields("node", false);
+        assert_eq!(render(1, "{}", &fields), format!("1/2/{}-0001", first.id));
+        // An output's own columns still come first.
+        let output = r#"{"payload":{"a":3}}"#;
+        assert_eq!(render(2, output, &fields), format!("3/2/{}-0002", first.id));
+    }
 }

@@ -14,10 +14,11 @@ use quorate_model::stable_hash::{AddressHash, stable_hash};
 use quorate_model::state::change::Change;
 use quorate_model::state::view::ClusterView;
 use quorate_rules::Value;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Births, SinkReader, Turns};
-use crate::contract::{Attempt, Delivery, Fault, Limits, Order, SendError, Sending, Sink};
+use crate::contract::{Attempt, Delivery, Fault, Limits, Order, Outcome, SendError, Sending, Sink};
 use crate::settings::{Context, Settings, Share};
 use crate::worker::fixture::{MemoryHost, Shard};
 use crate::worker::retry::{Retrier, State, Status};
@@ -35,6 +36,8 @@ const HANGING: &str = r#"{"n":4}"#;
 const THROTTLED: &str = r#"{"n":6}"#;
 /// The target finds fault with its data.
 const INVALID: &str = r#"{"n":5,"items":[1]}"#;
+/// The sink cannot encode its outputs, so it does not wait for the target.
+const UNENCODABLE: &str = r#"{"n":7,"#;
 /// More than the window of these tests holds.
 const FLOOD: u64 = 9_000;
 const LATENCY: Duration = Duration::from_millis(100);
@@ -77,6 +80,8 @@ struct Target {
     in_flight: usize,
     max_in_flight: usize,
     busy_until: Option<Instant>,
+    unencodable_requests: usize,
+    on_unencodable: Arc<Notify>,
 }
 
 #[derive(Clone, Copy)]
@@ -187,6 +192,15 @@ impl Sink for Rig {
         Box::pin(async move {
             if has(HANGING) {
                 return std::future::pending().await;
+            }
+            if has(UNENCODABLE) {
+                for delivery in request {
+                    delivery.settle(Outcome::Invalid(String::from("no")));
+                }
+                let mut target = self.target.lock();
+                target.unencodable_requests += 1;
+                target.on_unencodable.notify_one();
+                return Ok(());
             }
             let (due, fault) = self.target.lock().receive();
             sleep_until(due).await;
@@ -1040,6 +1054,23 @@ async fn rejected_output_makes_a_dead_letter_after_the_others_are_delivered() {
         })
         .await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn outputs_that_cannot_be_encoded_do_not_occupy_the_thread() {
+    let rig = Rig::new(FOREACH);
+    let payload = format!(r#"{UNENCODABLE}"all":[{}1]}}"#, "1,".repeat(999));
+    rig.publish(1, 1, padded(&payload, 100_000));
+    let on_unencodable = Arc::clone(&rig.target.lock().on_unencodable);
+    rig.run(async {
+        on_unencodable.notified().await;
+        let in_one_poll = rig.target.lock().unencodable_requests;
+        assert!(in_one_poll < 100, "{in_one_poll}");
+        rig.drain_within(10).await;
+    })
+    .await;
+    assert_eq!(rig.totals(), (0, 1));
+    assert_eq!(rig.target.lock().unencodable_requests, 1_000);
 }
 
 #[tokio::test(start_paused = true)]
