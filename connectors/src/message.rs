@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use parking_lot::Mutex;
 use quorate_model::access::Tenants;
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::Timestamp;
@@ -12,8 +13,8 @@ use quorate_model::tenant::{TenantId, plain};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::codec::parse_properties;
 use quorate_rules::{
-    Context, Environment, EvalError, Output, Rule, Schema, Schemas, SyntaxError, TENANT_FIELD,
-    Template, Value,
+    Context, Environment, EvalError, Output, RenderCache, Rule, Schema, Schemas, SyntaxError,
+    TENANT_FIELD, Template, Value,
 };
 
 use crate::message_id::MessageId;
@@ -71,6 +72,10 @@ const UNSUPPORTED_FIELDS: &[(&str, &str)] = &[
     ("metadata", NOT_STORED),
 ];
 
+/// A sink can repeat a message's topic and properties for each output of `FOREACH`. What they exceed
+/// this by counts towards the rule's budget each time.
+const FREE_REPEATED_BYTES: usize = 1_024;
+
 type Fields<'a> = Vec<(Cow<'a, str>, Value<'a>)>;
 
 /// Its topic and its author have their plain names.
@@ -88,6 +93,8 @@ pub struct Message<'a> {
     pub record: Record<'a>,
     /// When it was stored, in Unix milliseconds.
     pub(crate) received_ms: u64,
+    /// Shared by the outputs of `FOREACH`, so that the payload is not parsed for each.
+    render_cache: Mutex<RenderCache>,
 }
 
 impl<'a> Message<'a> {
@@ -130,6 +137,7 @@ impl<'a> Message<'a> {
             is_client_event,
             record,
             received_ms: received.get(),
+            render_cache: Mutex::default(),
         }
     }
 
@@ -206,7 +214,9 @@ impl<'a> Message<'a> {
             seed: self.id_bits,
         };
         let element_id = |index| self.element_id(index);
+        let repeated_bytes = self.topic.len() + self.record.properties.len();
         let context = Context {
+            repeated_bytes: repeated_bytes.saturating_sub(FREE_REPEATED_BYTES),
             schemas: Some(schemas),
             element_id: Some(&element_id),
             tenant: Some(&self.tenant),
@@ -258,7 +268,8 @@ impl<'a> Message<'a> {
         if own.is_empty() {
             return template.render(&[output, fields]);
         }
-        template.render(&[output, &Value::Object(own), fields])
+        let mut cache = element.map(|_| self.render_cache.lock());
+        template.render_with(&[output, &Value::Object(own), fields], cache.as_deref_mut())
     }
 }
 

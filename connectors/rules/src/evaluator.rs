@@ -65,6 +65,12 @@ pub(crate) fn run<'a>(
         Extent::Whole => evaluator.statement(statement),
         Extent::WithoutPayload => evaluator.statement_without_payload(statement),
     };
+    let result = result.and_then(|outputs| {
+        let repeats = outputs.len().saturating_sub(1);
+        let charged = budget.charge_each(repeats, context.repeated_bytes);
+        charged.map_err(|error| error.within("repeating the topic and properties"))?;
+        Ok(outputs)
+    });
     if let Some(work) = context.work {
         work.set(allowance - budget.remaining());
     }

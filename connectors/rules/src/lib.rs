@@ -38,5 +38,5 @@ pub use functions::{Context, Environment};
 pub use parser::Schema;
 pub use protobuf::{Descriptors, MAX_DESCRIPTOR_SET_BYTES, SchemaError, Schemas, whole_fields};
 pub use rule::{Column, Rule};
-pub use template::Template;
+pub use template::{RenderCache, Template};
 pub use value::Value;

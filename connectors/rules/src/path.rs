@@ -8,7 +8,7 @@ use crate::value::{MISSING, Value};
 
 pub(crate) const MAX_SEGMENTS: usize = 32;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Segment {
     Key(String),
     /// Counts from 1, or from the end if negative.

@@ -33,6 +33,21 @@ struct Placeholder {
     encoding: Encoding,
 }
 
+/// What placeholders have taken from one scope. Finding that can mean parsing a whole payload.
+#[derive(Debug, Default)]
+pub struct RenderCache(Vec<CachedValue>);
+
+#[derive(Debug)]
+struct CachedValue {
+    path: Vec<Segment>,
+    encoding: Encoding,
+    text: Vec<u8>,
+    result: WriteResult,
+}
+
+/// Fails if the lookup does. Has the result of writing, if the scope has the path.
+type WriteResult = EvalResult<Option<EvalResult<()>>>;
+
 impl Template {
     /// The first segment of every path must be one of `fields`.
     pub fn parse(text: &str, fields: &[&str], escape: Escape) -> Result<Self, SyntaxError> {
@@ -112,6 +127,15 @@ impl Template {
 
     /// Takes each value from the first scope that has it. `${.}` is the first scope as JSON.
     pub fn render(&self, scopes: &[&Value<'_>]) -> Result<Vec<u8>, EvalError> {
+        self.render_with(scopes, None)
+    }
+
+    /// Like [`Self::render`]. All calls with one `cache` must have the same last scope.
+    pub fn render_with(
+        &self,
+        scopes: &[&Value<'_>],
+        mut cache: Option<&mut RenderCache>,
+    ) -> Result<Vec<u8>, EvalError> {
         if let Some(bytes) = self.verbatim(scopes) {
             return Ok(bytes.to_vec());
         }
@@ -125,7 +149,7 @@ impl Template {
                 .out
                 .extend_from_slice(placeholder.prefix.as_bytes());
             renderer
-                .write_first(scopes, placeholder)
+                .write_first(scopes, placeholder, cache.as_deref_mut())
                 .map_err(|error| error.within(&placeholder.name))?;
         }
         renderer.out.extend_from_slice(self.suffix.as_bytes());
@@ -161,11 +185,16 @@ impl<'v> Renderer<'v> {
         &mut self,
         scopes: &[&'v Value<'v>],
         placeholder: &Placeholder,
+        mut cache: Option<&mut RenderCache>,
     ) -> EvalResult<()> {
         // A string that is not JSON is an error only if no later scope has the path.
         let mut failure = None;
-        for scope in scopes {
-            match self.write(scope, placeholder) {
+        for (index, scope) in scopes.iter().enumerate() {
+            let result = match cache.take_if(|_| index + 1 == scopes.len()) {
+                Some(cache) => self.write_cached(scope, placeholder, cache),
+                None => self.write(scope, placeholder),
+            };
+            match result {
                 Ok(Some(written)) => return written,
                 Ok(None) => {}
                 Err(error) => failure = Some(error),
@@ -176,12 +205,32 @@ impl<'v> Renderer<'v> {
         Err(failure.unwrap_or_else(|| EvalError::new("the value is missing")))
     }
 
-    /// Fails if the lookup does. Returns the result of writing, if `scope` has the path.
-    fn write(
+    fn write_cached(
         &mut self,
         scope: &'v Value<'v>,
         placeholder: &Placeholder,
-    ) -> EvalResult<Option<EvalResult<()>>> {
+        cache: &mut RenderCache,
+    ) -> WriteResult {
+        let Placeholder { path, encoding, .. } = placeholder;
+        let mut values = cache.0.iter();
+        if let Some(value) = values.find(|value| value.path == *path && value.encoding == *encoding)
+        {
+            self.budget.charge(value.text.len())?;
+            self.out.extend_from_slice(&value.text);
+            return value.result.clone();
+        }
+        let start = self.out.len();
+        let result = self.write(scope, placeholder);
+        cache.0.push(CachedValue {
+            path: path.clone(),
+            encoding: encoding.clone(),
+            text: self.out[start..].to_vec(),
+            result: result.clone(),
+        });
+        result
+    }
+
+    fn write(&mut self, scope: &'v Value<'v>, placeholder: &Placeholder) -> WriteResult {
         let Placeholder { path, encoding, .. } = placeholder;
         let (reached, rest) = descend(scope, path, &self.budget)?;
         let base = match reached.as_bytes() {

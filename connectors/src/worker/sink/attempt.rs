@@ -252,6 +252,8 @@ impl<'m> Attempt<'m> {
                 bytes: usize::MAX,
             };
             if fans_out {
+                // A sink does not wait for its target if it can encode no output of a chunk.
+                self.evaluator.effort.proceed().await;
                 let of_sink = sink.limits();
                 limits.outputs = of_sink.messages.min(max_outputs);
                 limits.per_publisher = of_sink.messages_per_publisher;
@@ -260,6 +262,10 @@ impl<'m> Attempt<'m> {
             let chunk = self.next_chunk(limits).await;
             if chunk.is_empty() {
                 return None;
+            }
+            if fans_out {
+                let sizes = chunk.iter().map(|(index, _)| self.messages[*index].size());
+                self.evaluator.effort.charge(sizes.sum());
             }
             let size = chunk.len();
             self.sent += size;
