@@ -1,6 +1,6 @@
 //! Maps the topic filters of one connection to the data streams that subscribed to them.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::index::FilterIndex;
@@ -19,10 +19,10 @@ const MAX_DEEP_SHAPES: usize = 128;
 const ENTRY_OVERHEAD_BYTES: usize = 200;
 
 pub(super) struct Subscriptions {
-    /// The entries for each pattern. A pattern is a filter without its `$share/GROUP/` prefix, if
-    /// it has one. A shared and a non-shared subscription can have the same pattern.
-    index: FilterIndex<Vec<Entry>>,
-    by_filter: HashMap<TopicFilter, StreamKey>,
+    /// The streams for each pattern, by sequence number. A pattern is a filter without its
+    /// `$share/GROUP/` prefix, if it has one, so thousands of filters can have the same.
+    index: FilterIndex<BTreeMap<u64, StreamKey>>,
+    by_filter: HashMap<TopicFilter, Entry>,
     by_stream: HashMap<StreamKey, HashSet<TopicFilter>>,
     /// Sequence number of the most recently added entry.
     last_seq: u64,
@@ -30,8 +30,8 @@ pub(super) struct Subscriptions {
     bytes: usize,
 }
 
+#[derive(Clone, Copy)]
 struct Entry {
-    filter: TopicFilter,
     stream: StreamKey,
     /// If several entries match a message, the one with the lowest sequence number gets it.
     seq: u64,
@@ -57,15 +57,14 @@ impl Subscriptions {
         }
         self.bytes += bytes;
         self.last_seq += 1;
-        let entries = self.index.get_or_insert_with(filter.pattern(), Vec::new);
-        entries.push(Entry {
-            filter: filter.clone(),
-            stream,
-            seq: self.last_seq,
-        });
+        let seq = self.last_seq;
+        let streams = self
+            .index
+            .get_or_insert_with(filter.pattern(), BTreeMap::new);
+        streams.insert(seq, stream);
         let filters = self.by_stream.entry(stream).or_default();
         filters.insert(filter.clone());
-        self.by_filter.insert(filter, stream);
+        self.by_filter.insert(filter, Entry { stream, seq });
         true
     }
 
@@ -77,7 +76,7 @@ impl Subscriptions {
     }
 
     pub(super) fn remove(&mut self, filter: &TopicFilter) {
-        let Some(stream) = self.by_filter.get(filter).copied() else {
+        let Some(Entry { stream, .. }) = self.by_filter.get(filter).copied() else {
             return;
         };
         if let Some(filters) = self.by_stream.get_mut(&stream) {
@@ -98,12 +97,14 @@ impl Subscriptions {
 
     /// Removes a filter from everything except `by_stream`.
     fn unindex(&mut self, filter: &TopicFilter) {
-        self.by_filter.remove(filter);
+        let Some(entry) = self.by_filter.remove(filter) else {
+            unreachable!("every filter of a stream has an entry");
+        };
         self.bytes -= entry_size(filter);
         let pattern = filter.pattern();
-        if let Some(entries) = self.index.get_mut(pattern) {
-            entries.retain(|entry| entry.filter != *filter);
-            if entries.is_empty() {
+        if let Some(streams) = self.index.get_mut(pattern) {
+            streams.remove(&entry.seq);
+            if streams.is_empty() {
                 self.index.remove(pattern);
             }
         }
@@ -112,9 +113,11 @@ impl Subscriptions {
     /// The stream of the oldest subscription that matches `topic`.
     pub(super) fn stream_for_topic(&self, topic: &str) -> Option<StreamKey> {
         let mut oldest = None;
-        self.index.for_each_match(topic, |entries| {
-            let candidates = entries.iter().map(|entry| (entry.seq, entry.stream));
-            oldest = oldest.into_iter().chain(candidates).min();
+        self.index.for_each_match(topic, |streams| {
+            let first = streams
+                .first_key_value()
+                .map(|(seq, stream)| (*seq, *stream));
+            oldest = oldest.into_iter().chain(first).min();
         });
         oldest.map(|(_, stream)| stream)
     }
@@ -123,14 +126,14 @@ impl Subscriptions {
     pub(super) fn validate(&self) {
         let bytes: usize = self.by_filter.keys().map(entry_size).sum();
         assert_eq!(bytes, self.bytes);
-        for (filter, stream) in &self.by_filter {
-            let entries = self
+        for (filter, Entry { stream, seq }) in &self.by_filter {
+            let streams = self
                 .index
                 .get(filter.pattern())
                 .expect("every filter is in the index");
-            let matching = entries.iter().filter(|entry| entry.filter == *filter);
-            let matching: Vec<_> = matching.map(|entry| entry.stream).collect();
-            assert_eq!(matching, [*stream]);
+            assert_eq!(streams.get(seq), Some(stream));
+            let is_current = |seq: &u64| self.by_filter.values().any(|entry| entry.seq == *seq);
+            assert!(streams.keys().all(is_current));
             assert!(self.by_stream[stream].contains(filter));
         }
         let filter_count: usize = self.by_stream.values().map(HashSet::len).sum();
@@ -185,6 +188,21 @@ mod tests {
         subscriptions.add(filter("a"), StreamKey(2));
         subscriptions.remove(&filter("$share/g/a"));
         assert_eq!(subscriptions.stream_for_topic("a"), Some(StreamKey(2)));
+        subscriptions.validate();
+    }
+
+    /// With a list for each pattern, this made a billion comparisons.
+    #[test]
+    fn thousands_of_groups_with_one_pattern_are_replaced_in_order() {
+        let mut subscriptions = Subscriptions::new(1);
+        for stream in [1, 2, 3, 4].map(StreamKey) {
+            for group in 0..18_000 {
+                assert!(subscriptions.add(filter(&format!("$share/{group}/a")), stream));
+            }
+            assert_eq!(subscriptions.stream_for_topic("a"), Some(stream));
+        }
+        subscriptions.remove_stream(StreamKey(4));
+        assert_eq!(subscriptions.stream_for_topic("a"), None);
         subscriptions.validate();
     }
 
