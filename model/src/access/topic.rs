@@ -190,18 +190,107 @@ fn relation(pattern: &[u8], request: &[u8]) -> Relation {
     {
         return Relation::Disjoint;
     }
-    let mut pattern = pattern.split(|byte| *byte == b'/');
-    let mut request = request.split(|byte| *byte == b'/');
     let mut relation = Relation::Covers;
-    loop {
-        match (pattern.next(), request.next()) {
-            (Some(b"#"), _) | (None, None) => return relation,
-            (_, Some(b"#")) => return Relation::Overlaps,
-            (None, _) | (_, None) => return Relation::Disjoint,
-            (Some(b"+"), _) => {}
-            (_, Some(b"+")) => relation = Relation::Overlaps,
-            (level, other) if level == other => {}
-            _ => return Relation::Disjoint,
+    // The remaining levels. One of them can have 64 KB, so it is not split off unless it matches.
+    let mut request = Rest::Levels(request);
+    for level in pattern.split(|byte| *byte == b'/') {
+        if level == b"#" {
+            return relation;
+        }
+        if request.after(b"#").is_some() {
+            return Relation::Overlaps;
+        }
+        let rest = if level == b"+" {
+            request.after_any()
+        } else if let Some(rest) = request.after(b"+") {
+            relation = Relation::Overlaps;
+            Some(rest)
+        } else {
+            request.after(level)
+        };
+        let Some(rest) = rest else {
+            return Relation::Disjoint;
+        };
+        request = rest;
+    }
+    match request {
+        Rest::End => relation,
+        Rest::Levels(_) if request.after(b"#").is_some() => Relation::Overlaps,
+        Rest::Levels(_) => Relation::Disjoint,
+    }
+}
+
+/// What remains of a topic or filter. An empty slice is one empty level.
+#[derive(Clone, Copy)]
+enum Rest<'a> {
+    Levels(&'a [u8]),
+    End,
+}
+
+impl Rest<'_> {
+    /// `None` unless the next level is `level`.
+    #[inline]
+    fn after(self, level: &[u8]) -> Option<Self> {
+        let Self::Levels(levels) = self else {
+            return None;
+        };
+        match levels.strip_prefix(level)? {
+            [] => Some(Self::End),
+            [b'/', rest @ ..] => Some(Self::Levels(rest)),
+            _ => None,
+        }
+    }
+
+    /// `None` if there is no next level.
+    #[inline]
+    fn after_any(self) -> Option<Self> {
+        let Self::Levels(levels) = self else {
+            return None;
+        };
+        let separator = memchr::memchr(b'/', levels);
+        Some(separator.map_or(Self::End, |at| Self::Levels(&levels[at + 1..])))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::*;
+
+    /// The definition, which splits both sides.
+    fn relation_of_levels(pattern: &[&str], request: &[&str]) -> Relation {
+        match (pattern, request) {
+            (["#", ..], _) | ([], []) => Relation::Covers,
+            (_, ["#", ..]) => Relation::Overlaps,
+            ([], _) | (_, []) => Relation::Disjoint,
+            ([level, pattern @ ..], [other, request @ ..]) => {
+                let rest = relation_of_levels(pattern, request);
+                if *level == "+" || level == other {
+                    rest
+                } else if *other == "+" && rest != Relation::Disjoint {
+                    Relation::Overlaps
+                } else {
+                    Relation::Disjoint
+                }
+            }
+        }
+    }
+
+    /// The substituted value of a deny rule can contain wildcards anywhere.
+    fn levels() -> impl Strategy<Value = Vec<&'static str>> {
+        let level = select(vec!["", "a", "ab", "+", "#", "+a", "#a"]);
+        proptest::collection::vec(level, 1..4)
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(5_000))]
+
+        #[test]
+        fn relation_equals_a_comparison_of_all_levels(pattern in levels(), request in levels()) {
+            let found = relation(pattern.join("/").as_bytes(), request.join("/").as_bytes());
+            prop_assert_eq!(found, relation_of_levels(&pattern, &request));
         }
     }
 }
