@@ -118,9 +118,9 @@ impl TestCa {
         }
     }
 
-    /// A valid chain through an intermediate CA, whose certificate follows `count` self-signed ones
-    /// with the same name. A verifier tries those in every order.
-    pub fn issue_behind_namesakes(&self, name: &str, count: usize) -> ClientIdentity {
+    /// A valid chain through an intermediate CA, followed by `count` self-signed ones with the same
+    /// name. A verifier that refuses the first CA tries those in every order.
+    pub fn issue_with_namesakes(&self, name: &str, count: usize) -> ClientIdentity {
         let expires = SystemTime::now() + Duration::from_secs(3_600);
         let mut identity = self.issue_through_renewed_ca(name, &[expires]);
         let mut ca = CertificateParams::default();
@@ -128,7 +128,7 @@ impl TestCa {
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         for _ in 0..count {
             let namesake = ca.self_signed(&KeyPair::generate().unwrap()).unwrap();
-            identity.chain.insert(1, namesake.der().clone());
+            identity.chain.push(namesake.der().clone());
         }
         identity
     }

@@ -1,7 +1,8 @@
 //! Bounds the work of verifying the certificate chain that a peer has sent.
 //!
 //! webpki follows every path of matching names, and parses all the certificates at each step. Its
-//! own budget of 200,000 steps lets a peer without any credentials occupy a thread for seconds.
+//! own budget of 200,000 steps lets a peer without any credentials occupy a thread for over half a
+//! second.
 
 use std::sync::Arc;
 
@@ -10,8 +11,9 @@ use rustls_pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
 const MAX_CAS: usize = 64;
-/// A chain without alternatives has one path for each CA. Renewals and cross-signatures multiply.
-const MAX_PATHS: usize = 32;
+/// A chain without alternatives has one path for each CA. Renewals and cross-signatures multiply:
+/// three generations of a root with their cross-certificates have over a hundred.
+const MAX_PATHS: usize = 256;
 
 #[derive(Debug, thiserror::Error)]
 enum CostlyChain {

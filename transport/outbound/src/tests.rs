@@ -162,7 +162,7 @@ async fn server_whose_chain_has_too_many_paths_or_certificates_is_refused() {
     let peer = Peer::bind().await;
     let trusted = Certificate::generate();
     // All have the same name, but different keys.
-    let namesakes = [(); 4].map(|()| Certificate::generate().cert).concat();
+    let namesakes = [(); 5].map(|()| Certificate::generate().cert).concat();
     // Copies of a certificate that is in a path do not continue it.
     let copies = |count| trusted.cert.repeat(count);
     for (cas, is_accepted) in [(copies(64), true), (copies(65), false), (namesakes, false)] {

@@ -50,7 +50,7 @@ async fn handshake_flood_does_not_lock_out_members() {
 async fn chain_with_too_many_paths_is_refused_without_a_search() {
     let (peer, target) = start_pair();
     let ca = TestCa::generate();
-    let identity = ca.issue_behind_namesakes("attacker", 4);
+    let identity = ca.issue_with_namesakes("attacker", 5);
     let presenting = ca.client_config_with(&[&rustls::version::TLS13], Some(identity), &[]);
     let options = TlsOptions {
         trust: quorate_outbound::Trust::AnyCertificate,

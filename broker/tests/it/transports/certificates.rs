@@ -533,12 +533,12 @@ fn chain_with_too_many_paths_is_refused_although_one_is_valid() {
     let broker = tls_broker(requiring_certificates(&ca));
     for version in [&TLS12, &TLS13] {
         let connector = |namesakes| {
-            let identity = ca.issue_behind_namesakes("a", namesakes);
+            let identity = ca.issue_with_namesakes("a", namesakes);
             tls_connector(ca.client_config_with(&[version], Some(identity), &[]))
         };
-        // These have 31 and 129 paths.
-        expect_served(&broker, &connector(3));
-        let error = handshake_error(&broker, &connector(4));
+        // These have 129 and 651 paths.
+        expect_served(&broker, &connector(4));
+        let error = handshake_error(&broker, &connector(5));
         assert!(error.contains("CertificateUnknown"), "{error}");
     }
 }
