@@ -72,8 +72,8 @@ const UNSUPPORTED_FIELDS: &[(&str, &str)] = &[
     ("metadata", NOT_STORED),
 ];
 
-/// A sink can repeat a message's topic and properties for each output of `FOREACH`. What they exceed
-/// this by counts towards the rule's budget each time.
+/// A sink can repeat a message's topic and properties for each output of `FOREACH`. What they
+/// exceed this by counts towards the rule's budget each time.
 const FREE_REPEATED_BYTES: usize = 1_024;
 
 type Fields<'a> = Vec<(Cow<'a, str>, Value<'a>)>;

@@ -41,6 +41,8 @@ pub struct RenderCache(Vec<CachedValue>);
 struct CachedValue {
     path: Vec<Segment>,
     encoding: Encoding,
+    /// An encoding can be stricter at the start of the result.
+    is_at_start: bool,
     text: Vec<u8>,
     result: WriteResult,
 }
@@ -212,9 +214,11 @@ impl<'v> Renderer<'v> {
         cache: &mut RenderCache,
     ) -> WriteResult {
         let Placeholder { path, encoding, .. } = placeholder;
-        let mut values = cache.0.iter();
-        if let Some(value) = values.find(|value| value.path == *path && value.encoding == *encoding)
-        {
+        let is_at_start = self.out.is_empty();
+        let is_same = |value: &&CachedValue| {
+            value.path == *path && value.encoding == *encoding && value.is_at_start == is_at_start
+        };
+        if let Some(value) = cache.0.iter().find(is_same) {
             self.budget.charge(value.text.len())?;
             self.out.extend_from_slice(&value.text);
             return value.result.clone();
@@ -224,6 +228,7 @@ impl<'v> Renderer<'v> {
         cache.0.push(CachedValue {
             path: path.clone(),
             encoding: encoding.clone(),
+            is_at_start,
             text: self.out[start..].to_vec(),
             result: result.clone(),
         });

@@ -240,6 +240,18 @@ fn growth_through_aliases_is_limited() {
 }
 
 #[test]
+fn cached_value_cannot_start_a_topic_with_a_dollar_sign() {
+    let input = message(r#"{"x":"$SYS"}"#);
+    let template = Template::parse("${qos}${payload.x}", FIELDS, crate::Escape::Topic).unwrap();
+    let mut cache = crate::RenderCache::default();
+    for (prefix, expected) in [("a", "a$SYS"), ("", "%24SYS"), ("b", "b$SYS")] {
+        let output = Value::Object(vec![("qos".into(), prefix.into())]);
+        let rendered = template.render_with(&[&output, &input], Some(&mut cache));
+        assert_eq!(String::from_utf8(rendered.unwrap()).unwrap(), expected);
+    }
+}
+
+#[test]
 fn templates_take_values_from_the_first_scope_that_has_them() {
     let output = Value::from_json(br#"{"qos":2,"payload":"text"}"#).unwrap();
     let input = message(PAYLOAD);

@@ -126,14 +126,14 @@ impl Subscriptions {
     pub(super) fn validate(&self) {
         let bytes: usize = self.by_filter.keys().map(entry_size).sum();
         assert_eq!(bytes, self.bytes);
+        let current: HashSet<u64> = self.by_filter.values().map(|entry| entry.seq).collect();
         for (filter, Entry { stream, seq }) in &self.by_filter {
             let streams = self
                 .index
                 .get(filter.pattern())
                 .expect("every filter is in the index");
             assert_eq!(streams.get(seq), Some(stream));
-            let is_current = |seq: &u64| self.by_filter.values().any(|entry| entry.seq == *seq);
-            assert!(streams.keys().all(is_current));
+            assert!(streams.keys().all(|seq| current.contains(seq)));
             assert!(self.by_stream[stream].contains(filter));
         }
         let filter_count: usize = self.by_stream.values().map(HashSet::len).sum();

@@ -31,7 +31,7 @@ pub struct Context<'c, 'a> {
     pub element_id: Option<&'c dyn Fn(u32) -> String>,
     /// The value of the field `tenant`. `*` includes that only if the input has it too.
     pub tenant: Option<&'c str>,
-    /// What each output after the first costs besides itself, for the message's topic and properties.
+    /// What each output after the first costs for the message's topic and properties.
     pub repeated_bytes: usize,
     /// Receives how much of its budget the evaluation has used.
     pub work: Option<&'c Cell<usize>>,
