@@ -60,6 +60,10 @@ impl Message {
     const OVERHEAD_BYTES: usize = 96;
 
     pub fn new(meta: MessageMeta, topic: &str, properties: &[u8], payload: &[u8]) -> Self {
+        assert!(
+            u32::try_from(topic.len()).is_ok(),
+            "`topic_len` would cut the topic"
+        );
         let mut bytes = Vec::with_capacity(topic.len() + properties.len() + payload.len());
         bytes.extend_from_slice(topic.as_bytes());
         bytes.extend_from_slice(properties);
@@ -78,7 +82,9 @@ impl Message {
 
     pub fn topic(&self) -> &str {
         let topic = &self.bytes[..self.topic_len as usize];
-        str::from_utf8(topic).unwrap_or_else(|_| panic!("topic is not valid UTF-8: {topic:?}"))
+        // Validating it would cost each delivery up to 64 KB of work.
+        // SAFETY: `new` has copied exactly these bytes from a `str`, and they never change.
+        unsafe { str::from_utf8_unchecked(topic) }
     }
 
     pub fn properties(&self) -> &[u8] {

@@ -18,7 +18,7 @@ use quorate_mqtt::version::Version;
 use thiserror::Error;
 
 use super::packet_head::{is_failure_ack, packet_id, publish_topic_and_id};
-use super::subscriptions::Subscriptions;
+use super::subscriptions::{MAX_FILTERS, Subscriptions};
 
 // MQTT packet types: the high four bits of the first byte.
 const PUBLISH: u8 = 3;
@@ -156,7 +156,7 @@ impl Demux {
         match decode(self.version, frame) {
             Ok(Packet::Subscribe(subscribe)) => {
                 self.track_request(subscribe.packet_id.get(), source)?;
-                for request in subscribe.requests.iter() {
+                for request in subscribe.requests.iter().take(MAX_FILTERS) {
                     self.route_filter(source, request.filter);
                 }
             }

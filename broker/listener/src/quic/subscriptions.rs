@@ -17,6 +17,8 @@ const MAX_BYTES: usize = 4 * 1024 * 1024;
 const MAX_DEEP_SHAPES: usize = 128;
 /// Approximate size of an entry, excluding the filter text.
 const ENTRY_OVERHEAD_BYTES: usize = 200;
+/// No more filters than this can be stored.
+pub(super) const MAX_FILTERS: usize = MAX_BYTES / ENTRY_OVERHEAD_BYTES;
 
 pub(super) struct Subscriptions {
     /// The streams for each pattern, by sequence number. A pattern is a filter without its

@@ -54,6 +54,8 @@ use crate::util::ids::{ReactorNumber, SessionHandle, SessionKey};
 const MAX_MEMBER_ATTEMPTS: u8 = 16;
 /// A broadcast is routed, and its large outputs are written, this many subscribers at a time.
 const MAX_SLICE_TARGETS: usize = 256;
+/// A delivery may hash its topic, and compare it with ACL rules. This much takes one unit of work.
+const DELIVERED_TOPIC_BYTES_PER_WORK: usize = 1_024;
 
 pub(crate) struct LocalDelivery {
     reactor: ReactorNumber,
@@ -348,7 +350,9 @@ impl DeliveryHandler<'_> {
             };
             dispatches.add(reactor, message, member, mailboxes);
         }
-        self.turn.add_work(recipients.targets.len());
+        let work_per_target = 1 + message.topic.len() / DELIVERED_TOPIC_BYTES_PER_WORK;
+        self.turn
+            .add_work(recipients.targets.len() * work_per_target);
         for target in recipients.targets.drain(..) {
             self.deliver(message, target);
         }

@@ -32,6 +32,8 @@ use crate::util::content_hash;
 
 /// Number of topics for which a reactor caches the matching routes.
 const ROUTE_CACHE_CAPACITY: usize = 4096;
+/// The work of routing a message past one group.
+const GROUP_WORK: usize = 2;
 /// An object that refuses several publishers may refuse the next for about this part of its limit.
 /// Its window shrinks accordingly, or a few bursts would take all the room that is left.
 const PART_AFTER_FLOODS: u64 = 16;
@@ -78,12 +80,19 @@ pub(crate) struct Destinations {
     pub(crate) is_backlog_full: bool,
     /// The length of [`Routes::logged_for`], and of the message's addressees.
     pub(crate) filter_bytes: usize,
+    /// The matching groups, each of which takes work even if this node delivers nothing to it.
+    pub(crate) group_count: usize,
     /// The destinations are unknown because there is no cluster view, as happens briefly while a
     /// core rejoins.
     pub(crate) is_unknown: bool,
 }
 
 impl Destinations {
+    /// The work of the lookup, in the units of `Turn::add_work`.
+    pub(crate) const fn work(&self) -> usize {
+        self.group_count * GROUP_WORK
+    }
+
     fn add_log_route(
         &mut self,
         view: &ClusterView,
@@ -319,6 +328,7 @@ impl Routes {
             destinations.is_unknown = false;
             view.catalog().find_matching(topic, objects);
             for route in view.cached_targets(topic, cache, CachedRoute::from_target) {
+                destinations.group_count += usize::from(matches!(route, CachedRoute::Group { .. }));
                 let (filter, nodes, rotation) = match route {
                     CachedRoute::Node(node) => {
                         add_node(chosen, *node);
@@ -522,8 +532,13 @@ impl Routes {
         addressees: &mut Option<AddresseesBuf>,
     ) -> Destinations {
         let is_addressed = addressees.is_some();
-        let was_unlogged =
-            |group: &TopicFilter| logged_groups.is_some_and(|logged| !logged.contains(group));
+        // A single client can have thousands.
+        let logged_groups = logged_groups.map(BTreeSet::from_iter);
+        let was_unlogged = |group: &TopicFilter| {
+            logged_groups
+                .as_ref()
+                .is_some_and(|logged| !logged.contains(group))
+        };
         self.logged_for.clear();
         let mut destinations = Destinations {
             is_unknown: true,

@@ -472,6 +472,7 @@ impl PublishHandler<'_> {
         } else {
             self.forwarder.clear_destinations()
         };
+        self.turn.add_work(destinations.work());
         let has_ack = origin.can_be_refused();
         let mut live = LiveDelivery::Direct;
         if is_addressed {

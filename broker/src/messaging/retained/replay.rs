@@ -24,7 +24,7 @@
 //! A persistent session's QoS 1 and 2 messages pass through its `ReplayWindow`, so that another
 //! node can resend them, even if they have been replaced meanwhile.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::num::NonZeroU32;
 
 use quorate_model::ids::{Revision, Timestamp};
@@ -182,8 +182,12 @@ impl ReplayHandler<'_> {
         if let Some(window) = self.sessions[session].replay_window() {
             window.cancel_reservations(slot);
         }
+        // A SUBSCRIBE can repeat a filter thousands of times.
+        let mut served = BTreeSet::new();
         for (key, cursor) in &replays {
-            self.send_statistics(session, &key.filter, cursor);
+            if served.insert(&key.filter) {
+                self.send_statistics(session, &key.filter, cursor);
+            }
         }
         // Avoid allocating replay state needlessly, which matters in a burst of subscriptions.
         if !replays.is_empty() && self.is_anything_retained() {

@@ -26,8 +26,6 @@ use crate::util::ids::SessionAddr;
 
 #[derive(Debug)]
 pub(super) struct Group {
-    /// The `GROUP` in `$share/GROUP/FILTER`.
-    pub(super) name: Box<str>,
     /// Shared with each message sent to a member, so that the message can be redelivered even after
     /// this `Group` has been removed.
     pub(super) identity: Arc<GroupIdentity>,
@@ -155,9 +153,8 @@ impl SelectionContext<'_> {
 }
 
 impl Group {
-    pub(super) fn new(name: &str, identity: Arc<GroupIdentity>, first_member: Member) -> Self {
+    pub(super) fn new(identity: Arc<GroupIdentity>, first_member: Member) -> Self {
         Self {
-            name: name.into(),
             identity,
             indices: BTreeMap::from([(first_member.subscriber.addr, 0)]),
             reliable_count: u32::from(first_member.is_reliable()),

@@ -177,7 +177,7 @@ impl Router {
                 self.index.for_each_match(topic.as_str(), |key| {
                     let pattern = &self.patterns[key.0];
                     pattern.subscribers().iter().for_each(&mut visit);
-                    let members = pattern.groups().iter().flat_map(Group::members);
+                    let members = pattern.groups().flat_map(Group::members);
                     members.for_each(|member| visit(&member.subscriber));
                 });
             }

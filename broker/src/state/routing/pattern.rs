@@ -1,5 +1,6 @@
 //! All local subscriptions to one pattern: individual subscribers and groups.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_mqtt::session::{GroupIdentity, GroupNumber};
@@ -19,8 +20,9 @@ pub(super) struct Pattern {
 
 #[derive(Debug, Default)]
 pub(super) struct Groups {
-    /// Sorted by name.
-    list: Vec<Group>,
+    /// The key is the `GROUP` in `$share/GROUP/FILTER`. A pattern usually has one group, which is
+    /// boxed because a map has room for eleven, but a single client can add thousands.
+    by_name: BTreeMap<Box<str>, Box<Group>>,
 }
 
 impl Pattern {
@@ -56,13 +58,17 @@ impl Pattern {
         self.live_count -= u32::from(removed.is_some_and(|removed| !removed.is_logged()));
     }
 
-    pub(super) fn groups(&self) -> &[Group] {
-        self.groups.as_ref().map_or(&[], |groups| &groups.list)
+    /// In the order of their names.
+    pub(super) fn groups(&self) -> impl Iterator<Item = &Group> {
+        let groups = self
+            .groups
+            .iter()
+            .flat_map(|groups| groups.by_name.values());
+        groups.map(Box::as_ref)
     }
 
     pub(super) fn group(&self, name: &str) -> Option<&Group> {
-        let groups = self.groups();
-        groups.get(search(groups, name).ok()?)
+        self.groups.as_ref()?.by_name.get(name).map(Box::as_ref)
     }
 
     /// Adds a member to the named group. Returns whether it was already a member, and whether it is
@@ -74,31 +80,25 @@ impl Pattern {
         member: Member,
         new_identity: impl FnOnce() -> Arc<GroupIdentity>,
     ) -> (bool, bool) {
-        let groups = &mut self.groups.get_or_insert_default().list;
-        match search(groups, name) {
-            Ok(index) => {
-                let group = &mut groups[index];
-                let was_reliable = group.has_reliable_member();
-                let existed = group.insert(member);
-                (existed, !was_reliable && group.has_reliable_member())
-            }
-            Err(index) => {
-                groups.insert(index, Group::new(name, new_identity(), member));
-                (false, true)
-            }
-        }
+        let groups = &mut self.groups.get_or_insert_default().by_name;
+        let Some(group) = groups.get_mut(name) else {
+            groups.insert(name.into(), Box::new(Group::new(new_identity(), member)));
+            return (false, true);
+        };
+        let was_reliable = group.has_reliable_member();
+        let existed = group.insert(member);
+        (existed, !was_reliable && group.has_reliable_member())
     }
 
     /// Removes a member from the named group. If it was the last, removes the group and returns its
     /// number.
     pub(super) fn leave(&mut self, name: &str, addr: SessionAddr) -> Option<GroupNumber> {
-        let groups = &mut self.groups.as_mut()?.list;
-        let index = search(groups, name).ok()?;
+        let groups = &mut self.groups.as_mut()?.by_name;
         // `remove` returns whether the group is now empty.
-        if !groups[index].remove(addr) {
+        if !groups.get_mut(name)?.remove(addr) {
             return None;
         }
-        let number = groups.remove(index).identity.number;
+        let number = groups.remove(name)?.identity.number;
         if groups.is_empty() {
             self.groups = None;
         }
@@ -108,8 +108,4 @@ impl Pattern {
     pub(super) fn is_empty(&self) -> bool {
         self.groups.is_none() && self.subscribers.is_empty()
     }
-}
-
-fn search(groups: &[Group], name: &str) -> Result<usize, usize> {
-    groups.binary_search_by(|group| (*group.name).cmp(name))
 }
