@@ -539,14 +539,16 @@ impl Reactor {
     }
 
     /// Handles the input that a connection has left for the next turn, and runs `then`, without
-    /// yielding. The connection is about to end, and that input may include a DISCONNECT.
+    /// yielding unless that takes several turns' work. The connection is about to end, and that
+    /// input may include a DISCONNECT.
     fn finish_input(&mut self, key: ConnectionKey, then: impl FnOnce(&mut Self)) {
-        let may_yield = self.turn.may_yield();
-        self.turn.set_may_yield(false);
+        let is_outermost = self.turn.start_last_input();
         self.resume(key, PauseReason::Yielded);
         self.resume(key, PauseReason::LinkBusy);
         then(self);
-        self.turn.set_may_yield(may_yield);
+        if is_outermost {
+            self.turn.end_last_input();
+        }
     }
 
     /// Gives the connections that wait for a shared queue their turn while it has room.
@@ -2284,11 +2286,15 @@ mod tests {
 
     /// A reactor with `count` offline sessions that subscribe to `t`, and queue what they get.
     fn reactor_with_subscribers(count: usize) -> Reactor {
+        reactor_with_subscribers_to("t", count)
+    }
+
+    fn reactor_with_subscribers_to(filter: &str, count: usize) -> Reactor {
         let mut fixture = Fixture::new();
         for number in 0..count {
             let session = fixture.session(&format!("c{number}"));
             let subscription = Subscription {
-                filter: TopicFilter::new("t").unwrap(),
+                filter: TopicFilter::new(filter).unwrap(),
                 since: Revision::default(),
                 params: SubscriptionParams {
                     qos: QoS::AtMostOnce,
@@ -2336,6 +2342,16 @@ mod tests {
             turns += 1;
         }
         assert!(turns > 2 && has_passed(&reactor) == count);
+    }
+
+    #[test]
+    fn delivery_counts_as_more_work_if_its_topic_is_long() {
+        let mut reactor = reactor_with_subscribers_to("+", 64);
+        let topic = "t".repeat(60 * 1_024);
+        let short = message(QoS::AtMostOnce, b"x");
+        let long = MessageRef::new(short.meta, &topic, &[], b"x");
+        reactor.delivery_handler().deliver_locally(&long);
+        assert_eq!(reactor.turn.work(), 64 * 61);
     }
 
     #[test]

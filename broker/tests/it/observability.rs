@@ -10,7 +10,7 @@ use quorate_model::session::report::SubscriptionSelector;
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
-use quorate_mqtt::packet::{Connect, Packet, Publish, PublishProperties};
+use quorate_mqtt::packet::{Connect, Packet, Publish, PublishProperties, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version::V5;
 use quorate_test_support::wait::block_on_timeout;
@@ -177,6 +177,21 @@ fn statistics_behave_like_retained_messages_and_are_sent_when_they_change() {
     // This takes the same path as the statistics, so it cannot overtake them.
     admin_publish(&broker, "t", (AtMostOnce, false), b"x").unwrap();
     wildcard.expect_message("t", b"x");
+}
+
+#[test]
+fn filter_that_a_subscribe_repeats_gets_the_statistics_once() {
+    const COUNT: &str = "$SYS/broker/count";
+    let broker = TestBroker::in_default_tenant(|_| {});
+    let mut early = broker.watcher(COUNT);
+    let values = [(COUNT.to_owned(), "1".to_owned())];
+    broker.broker().admin().set_statistics(values.into());
+    early.expect_message(COUNT, b"1");
+
+    let mut client = broker.client(V5, "client");
+    client.subscribe(&[(COUNT, SubscriptionOptions::from_qos(AtMostOnce)); 100]);
+    client.expect_message(COUNT, b"1");
+    client.expect_nothing_pending();
 }
 
 #[test]

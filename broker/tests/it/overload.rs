@@ -154,6 +154,34 @@ fn burst_with_a_large_fan_out_is_delivered_in_order() {
 }
 
 #[test]
+fn takeover_handles_a_bounded_part_of_a_flood_and_still_finds_its_disconnect() {
+    const FLOOD: usize = 6_000;
+    let broker = single_reactor();
+    let mut observer = broker.subscriber(Version::V5, "observer", "t", QoS::AtMostOnce);
+    let mut watcher = broker.subscriber(Version::V5, "watcher", "will", QoS::AtMostOnce);
+    let mut members = broker.client(Version::V5, "members");
+    let groups = Vec::from_iter((0..1_000).map(|number| format!("$share/{number}/t")));
+    let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
+    members.subscribe(&Vec::from_iter(
+        groups.iter().map(|group| (group.as_str(), options)),
+    ));
+    let mut flooder = broker.connect(&WILL_CONNECT);
+    let mut packets = vec![Packet::Publish(message("t", QoS::AtMostOnce, b"")); FLOOD];
+    packets.push(DISCONNECT);
+    flooder.send_bytes(&encode_all(Version::V5, &packets));
+    observer.expect_message("t", b"");
+
+    let mut successor = broker.client(Version::V5, "flooder");
+    successor.publish(&message("t", QoS::AtMostOnce, b"end"));
+    let mut received = 1;
+    while observer.receive().as_publish().payload.is_empty() {
+        received += 1;
+    }
+    assert!(received < FLOOD, "{received}");
+    watcher.expect_nothing_pending();
+}
+
+#[test]
 fn memory_pressure_sheds_the_largest_holder_which_loses_no_logged_message() {
     let broker = single_reactor();
     broker.control_plane.enable_message_log();

@@ -336,6 +336,7 @@ impl DeliveryHandler<'_> {
     /// Delivers to the targets on this reactor, and dispatches the message to the chosen members on
     /// other reactors.
     fn deliver_all(&mut self, message: &MessageRef<'_>, recipients: &mut Recipients) {
+        self.turn.add_work(recipients.remote_members.len());
         let dispatches = &mut self.delivery.dispatches;
         let mailboxes = &self.shared.mailboxes;
         for RemoteMember {

@@ -410,6 +410,7 @@ impl Routes {
         }
         let local_groups = GroupSelection::AllExcept(&self.excluded_groups);
         let (has_subscribers, groups) = router.live_matches(topic, local_groups, cache);
+        destinations.group_count += groups.len();
         let mut has_view = false;
         shared.control.view(&mut |view| {
             let Some(local_node) = view.local_node() else {

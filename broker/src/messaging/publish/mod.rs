@@ -472,7 +472,6 @@ impl PublishHandler<'_> {
         } else {
             self.forwarder.clear_destinations()
         };
-        self.turn.add_work(destinations.work());
         let has_ack = origin.can_be_refused();
         let mut live = LiveDelivery::Direct;
         if is_addressed {
@@ -490,6 +489,7 @@ impl PublishHandler<'_> {
                 destinations = self.forwarder.find_destinations(shared, router, message);
             }
         }
+        self.turn.add_work(destinations.work());
         let source = || {
             has_peers_or_log.then(|| shared.log.open()).flatten()?;
             self.append_handler()

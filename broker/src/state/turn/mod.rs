@@ -26,6 +26,8 @@ const RETRY_DELAY_MS: u64 = 200;
 const WORK_BUDGET: usize = 128 * 1024;
 /// The work that each connection may still cause once the budget is spent.
 const WORK_ALLOWANCE: usize = 256;
+/// The work that a connection may cause with its last input, which is handled in one go.
+const LAST_INPUT_WORK: usize = 8 * WORK_BUDGET;
 /// The work of adding or removing one subscription.
 pub(crate) const FILTER_WORK: usize = 32;
 
@@ -50,7 +52,8 @@ pub(crate) struct Turn {
     awaits_policy: bool,
     stage: Stage,
     generation: LogGeneration,
-    may_yield: bool,
+    /// Set while a connection handles its last input, to the `work` at which it yields all the same.
+    last_input_limit: Option<usize>,
     effects: Vec<Effect>,
     deadlines: Deadlines,
     proposals: Arc<Proposals>,
@@ -75,7 +78,7 @@ impl Turn {
             awaits_policy: false,
             stage: Stage::Serving,
             generation: LogGeneration::UNKNOWN,
-            may_yield: true,
+            last_input_limit: None,
             effects: Vec::new(),
             deadlines: Deadlines::default(),
             proposals,
@@ -125,13 +128,21 @@ impl Turn {
     }
 
     /// Whether a connection may be paused in favour of others. False while one that is about to end
-    /// handles its last input.
-    pub(crate) const fn may_yield(&self) -> bool {
-        self.may_yield
+    /// handles its last input, up to [`LAST_INPUT_WORK`].
+    pub(crate) fn may_yield(&self) -> bool {
+        self.last_input_limit.is_none_or(|limit| self.work >= limit)
     }
 
-    pub(crate) const fn set_may_yield(&mut self, may_yield: bool) {
-        self.may_yield = may_yield;
+    /// Returns false if a connection is already handling its last input. That limit then stays.
+    pub(crate) fn start_last_input(&mut self) -> bool {
+        let is_first = self.last_input_limit.is_none();
+        self.last_input_limit
+            .get_or_insert(self.work + LAST_INPUT_WORK);
+        is_first
+    }
+
+    pub(crate) const fn end_last_input(&mut self) {
+        self.last_input_limit = None;
     }
 
     /// Fences the reactor. It refuses new clients unless the lease returns within `grace_ms`.
