@@ -162,7 +162,7 @@ impl<'a> Row<'a> {
     }
 
     /// The text of the filter, unless it is shared.
-    pub(super) fn plain_filter(self) -> Option<&'a [u8]> {
+    pub(crate) fn plain_filter(self) -> Option<&'a [u8]> {
         (!self.key.contains(&GROUP_SEPARATOR)).then_some(self.key)
     }
 

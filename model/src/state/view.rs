@@ -511,6 +511,30 @@ impl ClusterView {
         })
     }
 
+    /// The nodes among the targets whose persistent sessions read `topic` from the log. This skips
+    /// the groups, of which one client can have thousands.
+    pub fn cached_log_readers<'cache>(
+        &self,
+        topic: &str,
+        cache: &'cache mut MatchCache<NodeId>,
+    ) -> &'cache [NodeId] {
+        self.route_versions.get_or_compute(cache, topic, |readers| {
+            let mut add_reader = |target: Target<'_>| {
+                if let Target::LogReader(node) = target
+                    && let Err(index) = readers.binary_search(&node)
+                {
+                    readers.insert(index, node);
+                }
+            };
+            self.tables.routes.for_each_match(topic, &mut |row| {
+                if row.plain_filter().is_some() {
+                    row.for_each_target(|holder| !self.is_local(*holder), &mut add_reader);
+                }
+            });
+            0
+        })
+    }
+
     pub fn retained(&self, topic: &TopicName) -> Option<&Retained> {
         self.tables.retained.get(topic)
     }

@@ -533,19 +533,22 @@ impl GroupDeliveryState {
 
     /// Takes a matching message that `publisher_node` appended. Returns `false`, and pauses the
     /// group, if there is no room for it. `has_space` is false if all groups together have too many
-    /// messages queued.
+    /// messages queued. `served_groups` are those among the message's addressees.
     pub(super) fn offer(
         &mut self,
         publisher_node: NodeId,
         message: &FetchedMessage<'_>,
+        served_groups: &BTreeSet<&str>,
         has_space: bool,
         tables: &ObjectTables,
         consumers: &mut Consumers,
     ) -> bool {
         match &self.progress {
             Progress::Cursor(cursor) => {
-                let since = cursor.since;
-                self.offer_to_cursor(since, publisher_node, message, has_space, consumers)
+                // The group may have become logged while the message waited for its append.
+                let is_served_directly = served_groups.contains(self.filter.as_str());
+                let is_for_group = !is_served_directly && message.view_revision >= cursor.since;
+                self.offer_to_cursor(is_for_group, publisher_node, message, has_space, consumers)
             }
             Progress::Schedule(_) => self.offer_to_schedule(message, has_space, tables, consumers),
         }
@@ -553,7 +556,7 @@ impl GroupDeliveryState {
 
     fn offer_to_cursor(
         &mut self,
-        since: Revision,
+        is_for_group: bool,
         publisher_node: NodeId,
         message: &FetchedMessage<'_>,
         has_space: bool,
@@ -564,11 +567,7 @@ impl GroupDeliveryState {
             || offset < self.committed
             || self.in_flight.contains_key(&offset)
             || self.queue.contains_key(&offset);
-        // The group may have become logged while the message waited for its append.
-        let mut addressees = message.addressees.iter();
-        let is_served_directly =
-            addressees.any(|addressee| addressee.group == Some(self.filter.as_str()));
-        if !is_known && !is_served_directly && message.view_revision >= since {
+        if !is_known && is_for_group {
             let preference = match self.placement {
                 Placement::RoundRobin => Preference::Any,
                 Placement::Local => Preference::Node(publisher_node),

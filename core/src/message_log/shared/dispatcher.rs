@@ -43,6 +43,8 @@ const SESSION_TIMEOUT: Duration = Duration::from_millis(1_500);
 const MAX_TOTAL_QUEUED: usize = 256 * 1024;
 /// A scan stops after this many matches of a message with a group.
 const MAX_SCAN_MATCHES: usize = 16_384;
+/// Finding that this many groups are not in a cohort counts as a match.
+const COMPARISONS_PER_MATCH: usize = 16;
 /// A cohort of at most this many groups uses the index to skip messages, if it lags by
 /// `MIN_SKIP_LAG` messages.
 const MAX_SKIP_GROUPS: usize = 1_024;
@@ -651,8 +653,8 @@ impl Dispatcher {
         result.map(|_| end.max(reached) > from)
     }
 
-    /// Offers a message to the matching groups of `cohort`, and returns their number. A group that
-    /// refuses it leaves the cohort.
+    /// Offers a message to the matching groups of `cohort`, and returns the work, in matches. A
+    /// group that refuses it leaves the cohort.
     fn offer(
         &mut self,
         cohort: &mut BTreeSet<GroupId>,
@@ -661,24 +663,37 @@ impl Dispatcher {
         tables: &ObjectTables,
     ) -> usize {
         let mut matching: Vec<GroupId> = Vec::new();
-        let mut add = |ids: &BTreeSet<GroupId>| matching.extend(ids.intersection(cohort));
+        let mut compared = 0;
+        let mut add = |ids: &BTreeSet<GroupId>| {
+            compared += ids.len().min(cohort.len());
+            matching.extend(ids.intersection(cohort));
+        };
         // An object has the messages that were logged for it, whatever its topics are now.
         let keys = message.filters.object_keys();
         keys.filter_map(|key| self.index.get(key))
             .for_each(&mut add);
         self.index.for_each_match(message.topic, add);
+        let addressees = message.addressees.iter();
+        let served_groups = BTreeSet::from_iter(addressees.filter_map(|each| each.group));
         for id in &matching {
             let Some(group) = self.groups.get_mut(id) else {
                 continue;
             };
             let has_space = self.total_queued < MAX_TOTAL_QUEUED;
             self.total_queued -= group.queued();
-            if !group.offer(node, message, has_space, tables, &mut self.consumers) {
+            if !group.offer(
+                node,
+                message,
+                &served_groups,
+                has_space,
+                tables,
+                &mut self.consumers,
+            ) {
                 cohort.remove(id);
             }
             self.total_queued += group.queued();
         }
-        matching.len()
+        matching.len().max(compared / COMPARISONS_PER_MATCH)
     }
 
     /// Closes silent sessions, removes the consumers on failed nodes, and schedules reviews.

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use quorate_model::Target;
 use quorate_model::ids::{NodeId, Offset, Revision};
 use quorate_model::message_log::{FetchedMessage, MessageBatch};
 use quorate_model::topic::index::MatchCache;
@@ -90,18 +89,14 @@ async fn route(core: &Core, batch: &MessageBatch) -> BTreeMap<NodeId, Vec<(u32, 
         core.read_local(|state| {
             let view = state.view();
             let mut cache = MatchCache::new(CACHED_TOPICS);
-            let reader = |target: Target<'_>| match target {
-                Target::LogReader(node) => Some(node),
-                _ => None,
-            };
             for (index, message) in messages.by_ref().take(MESSAGES_PER_LOCK) {
                 // Without a persistent consumer, the routes need not even be indexed.
                 let targets = match message.filters.as_str() {
                     "" => &[],
-                    _ => view.cached_targets(message.topic, &mut cache, reader),
+                    _ => view.cached_log_readers(message.topic, &mut cache),
                 };
                 let addressees = message.addressees.iter().map(|addressee| addressee.node);
-                for node in targets.iter().flatten().copied().chain(addressees) {
+                for node in targets.iter().copied().chain(addressees) {
                     let selected = readers.entry(node).or_default();
                     // A node can be both a reader and an addressee, for several groups.
                     if selected.last() != Some(&(index, position)) {
