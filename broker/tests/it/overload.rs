@@ -10,12 +10,13 @@ use quorate_model::ids::NodeId;
 use quorate_model::message_log::LogAlarm;
 use quorate_model::retained::QoS;
 use quorate_model::state::command::Command;
-use quorate_mqtt::packet::{Connect, Packet, Publish, SubscriptionOptions};
+use quorate_mqtt::packet::{Connect, Disconnect, Packet, Publish, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    TestBroker, encode_all, message, persistent_connect, retained_message, tenants, wait_until,
+    TestBroker, encode_all, last_will, message, persistent_connect, retained_message, tenants,
+    wait_until,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -165,9 +166,12 @@ fn takeover_handles_a_bounded_part_of_a_flood_and_still_finds_its_disconnect() {
     members.subscribe(&Vec::from_iter(
         groups.iter().map(|group| (group.as_str(), options)),
     ));
-    let mut flooder = broker.connect(&WILL_CONNECT);
+    let mut flooder = broker.connect(&Connect {
+        will: Some(last_will("will", QoS::AtMostOnce, b"gone")),
+        ..Connect::new(Version::V5, "flooder")
+    });
     let mut packets = vec![Packet::Publish(message("t", QoS::AtMostOnce, b"")); FLOOD];
-    packets.push(DISCONNECT);
+    packets.push(Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
     flooder.send_bytes(&encode_all(Version::V5, &packets));
     observer.expect_message("t", b"");
 
