@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_model::ids::{NodeId, Offset, Revision, Timestamp};
+use quorate_model::ids::{NodeId, Offset, Timestamp};
 use quorate_model::message_log::objects::{ObjectOutcomes, ObjectTables};
 use quorate_model::message_log::{
     FetchedMessage, GroupReport, Placement, Record, delivery_cost, delivery_cost_of_size,
