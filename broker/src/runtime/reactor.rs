@@ -539,16 +539,14 @@ impl Reactor {
     }
 
     /// Handles the input that a connection has left for the next turn, and runs `then`, without
-    /// yielding unless that takes several turns' work. The connection is about to end, and that
+    /// yielding unless this turn has become very long. The connection is about to end, and that
     /// input may include a DISCONNECT.
     fn finish_input(&mut self, key: ConnectionKey, then: impl FnOnce(&mut Self)) {
-        let is_outermost = self.turn.start_last_input();
+        let outer = self.turn.replace_is_last_input(true);
         self.resume(key, PauseReason::Yielded);
         self.resume(key, PauseReason::LinkBusy);
         then(self);
-        if is_outermost {
-            self.turn.end_last_input();
-        }
+        self.turn.replace_is_last_input(outer);
     }
 
     /// Gives the connections that wait for a shared queue their turn while it has room.
@@ -2352,6 +2350,24 @@ mod tests {
         let long = MessageRef::new(short.meta, &topic, &[], b"x");
         reactor.delivery_handler().deliver_locally(&long);
         assert_eq!(reactor.turn.work(), 64 * 61);
+    }
+
+    #[test]
+    fn last_inputs_of_a_turn_share_one_limit() {
+        let mut turn = Fixture::new().turn;
+        let mut handled_at_once = 0;
+        for _ in 0..100 {
+            turn.replace_is_last_input(true);
+            if !turn.may_yield() {
+                handled_at_once += 1;
+                turn.add_work(128 * 1024);
+            }
+            turn.replace_is_last_input(false);
+        }
+        assert_eq!(handled_at_once, 8);
+        turn.start();
+        turn.replace_is_last_input(true);
+        assert!(!turn.may_yield());
     }
 
     #[test]

@@ -173,11 +173,10 @@ fn takeover_handles_a_bounded_part_of_a_flood_and_still_finds_its_disconnect() {
     let mut packets = vec![Packet::Publish(message("t", QoS::AtMostOnce, b"")); FLOOD];
     packets.push(Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
     flooder.send_bytes(&encode_all(Version::V5, &packets));
-    observer.expect_message("t", b"");
 
     let mut successor = broker.client(Version::V5, "flooder");
     successor.publish(&message("t", QoS::AtMostOnce, b"end"));
-    let mut received = 1;
+    let mut received = 0;
     while observer.receive().as_publish().payload.is_empty() {
         received += 1;
     }

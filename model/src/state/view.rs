@@ -511,8 +511,8 @@ impl ClusterView {
         })
     }
 
-    /// The nodes among the targets whose persistent sessions read `topic` from the log. This skips
-    /// the groups, of which one client can have thousands.
+    /// The nodes among the targets whose persistent sessions read `topic` from the log. This does
+    /// not decode the routes of groups, of which one client can have thousands.
     pub fn cached_log_readers<'cache>(
         &self,
         topic: &str,

@@ -26,7 +26,8 @@ const RETRY_DELAY_MS: u64 = 200;
 const WORK_BUDGET: usize = 128 * 1024;
 /// The work that each connection may still cause once the budget is spent.
 const WORK_ALLOWANCE: usize = 256;
-/// The work that a connection may cause with its last input, which is handled in one go.
+/// The work of a turn up to which a connection's last input is handled in one go. A limit for each
+/// input would be multiplied by the takeovers that one client can cause in a turn.
 const LAST_INPUT_WORK: usize = 8 * WORK_BUDGET;
 /// The work of adding or removing one subscription.
 pub(crate) const FILTER_WORK: usize = 32;
@@ -52,8 +53,8 @@ pub(crate) struct Turn {
     awaits_policy: bool,
     stage: Stage,
     generation: LogGeneration,
-    /// Set while a connection handles its last input, to the `work` at which it yields all the same.
-    last_input_limit: Option<usize>,
+    /// Whether a connection that is about to end is handling its last input.
+    is_last_input: bool,
     effects: Vec<Effect>,
     deadlines: Deadlines,
     proposals: Arc<Proposals>,
@@ -78,7 +79,7 @@ impl Turn {
             awaits_policy: false,
             stage: Stage::Serving,
             generation: LogGeneration::UNKNOWN,
-            last_input_limit: None,
+            is_last_input: false,
             effects: Vec::new(),
             deadlines: Deadlines::default(),
             proposals,
@@ -129,20 +130,13 @@ impl Turn {
 
     /// Whether a connection may be paused in favour of others. False while one that is about to end
     /// handles its last input, up to [`LAST_INPUT_WORK`].
-    pub(crate) fn may_yield(&self) -> bool {
-        self.last_input_limit.is_none_or(|limit| self.work >= limit)
+    pub(crate) const fn may_yield(&self) -> bool {
+        !self.is_last_input || self.work >= LAST_INPUT_WORK
     }
 
-    /// Returns false if a connection is already handling its last input. That limit then stays.
-    pub(crate) fn start_last_input(&mut self) -> bool {
-        let is_first = self.last_input_limit.is_none();
-        self.last_input_limit
-            .get_or_insert(self.work + LAST_INPUT_WORK);
-        is_first
-    }
-
-    pub(crate) const fn end_last_input(&mut self) {
-        self.last_input_limit = None;
+    /// Returns the previous value, for the caller to restore.
+    pub(crate) const fn replace_is_last_input(&mut self, is_last_input: bool) -> bool {
+        mem::replace(&mut self.is_last_input, is_last_input)
     }
 
     /// Fences the reactor. It refuses new clients unless the lease returns within `grace_ms`.

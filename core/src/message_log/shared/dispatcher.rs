@@ -673,6 +673,10 @@ impl Dispatcher {
         keys.filter_map(|key| self.index.get(key))
             .for_each(&mut add);
         self.index.for_each_match(message.topic, add);
+        let work = matching.len().max(compared / COMPARISONS_PER_MATCH);
+        if matching.is_empty() {
+            return work;
+        }
         let addressees = message.addressees.iter();
         let served_groups = BTreeSet::from_iter(addressees.filter_map(|each| each.group));
         for id in &matching {
@@ -693,7 +697,7 @@ impl Dispatcher {
             }
             self.total_queued += group.queued();
         }
-        matching.len().max(compared / COMPARISONS_PER_MATCH)
+        work
     }
 
     /// Closes silent sessions, removes the consumers on failed nodes, and schedules reviews.
