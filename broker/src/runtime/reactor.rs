@@ -306,6 +306,7 @@ impl Reactor {
         }
         self.advance_object_sweep();
         self.advance_queue_review();
+        self.publish_due();
         self.queue_handler().advance();
         self.run_effects();
         self.advance_broadcasts();
@@ -1067,7 +1068,6 @@ impl Reactor {
                 self.object_handler()
                     .review(change.session, &change.filter, change.start);
             }
-            Effect::PublishDelayed(due) => self.publish_handler().publish_delayed(*due),
             Effect::ConfirmPublish {
                 ack_id,
                 fallback_peers,
@@ -1147,7 +1147,10 @@ impl Reactor {
             // The end of the turn starts the reads.
             Timer::Scans => {}
             Timer::Seeks => self.subscribe_handler().start_waiting_seeks(),
-            Timer::Queues => self.queues.start_review(),
+            Timer::Queues => {
+                self.queues.due().review(self.turn.now());
+                self.queues.start_review();
+            }
             Timer::Admission => {
                 self.admission_handler().on_timer();
                 let limit = self.waiting.admission.backlog_limit();
@@ -1753,6 +1756,26 @@ impl Reactor {
         true
     }
 
+    /// Publishes the delayed messages that are due, with the share of a turn that one client gets.
+    fn publish_due(&mut self) {
+        let started_at = self.turn.work();
+        while !self.turn.must_yield(started_at)
+            && let Some(due) = self.queues.due().pop()
+        {
+            let work = self.turn.work();
+            let broadcasts = self.delivery.broadcasts().len();
+            self.publish_handler().publish_delayed(due);
+            self.settle();
+            // Messages with few recipients go on, so that no client's flood can slow them down.
+            let fills_mailbox =
+                self.turn.is_over_allowance(work) && self.delivery.dispatches().is_congested();
+            let waiting = self.delivery.broadcasts();
+            if fills_mailbox || waiting.len() > broadcasts && waiting.is_congested() {
+                self.queues.due().pause();
+            }
+        }
+    }
+
     fn advance_queue_review(&mut self) {
         if self.queues.is_reviewing() {
             let stalled = self.queue_handler().advance_review();
@@ -1883,6 +1906,8 @@ impl Reactor {
         if is_fenced {
             // QoS 0 publishers must not go on waiting for the object shard.
             self.inbox.push(ReactorEvent::BackpressureChanged);
+            // They may be assigned to another node.
+            self.queues.due().return_all();
             let grace = self.shared.config.timing.lease();
             return self.turn.fence(grace.as_millis() as u64);
         }
@@ -2274,12 +2299,15 @@ impl Reactor {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::ids::ObjectId;
     use quorate_model::retained::QoS;
     use quorate_model::session::{Subscription, SubscriptionParams};
     use quorate_model::topic::filter::TopicFilter;
+    use quorate_mqtt::session::AckLedger;
 
     use super::*;
     use crate::config::Slices;
+    use crate::messaging::objects::DueMessage;
     use crate::runtime::fixture::{Fixture, message};
 
     /// A reactor with `count` offline sessions that subscribe to `t`, and queue what they get.
@@ -2350,6 +2378,54 @@ mod tests {
         let long = MessageRef::new(short.meta, &topic, &[], b"x");
         reactor.delivery_handler().deliver_locally(&long);
         assert_eq!(reactor.turn.work(), 64 * 61);
+    }
+
+    /// Returns the ledger that gets their outcomes.
+    fn add_due_messages(reactor: &mut Reactor, count: u64) -> Arc<AckLedger> {
+        let ledger = AckLedger::new(|| {});
+        for offset in (0..count).map(Offset::new) {
+            reactor.queues.due().push(DueMessage {
+                topic: "t".into(),
+                record: Box::default(),
+                lease: ledger.new_lease(&ObjectId::DELAYED.key(), offset, false),
+                is_retry: false,
+                assigned_at: reactor.turn.now(),
+            });
+        }
+        ledger
+    }
+
+    #[test]
+    fn due_messages_get_one_allowance_of_a_spent_turn_and_return_at_a_fence() {
+        let mut reactor = reactor_with_subscribers(0);
+        let ledger = add_due_messages(&mut reactor, 600);
+        for offsets in [0..256, 256..512] {
+            assert_eq!(reactor.poll_timeout(), Some(Duration::ZERO));
+            reactor.turn.start();
+            reactor.turn.spend_budget();
+            reactor.publish_due();
+            let outcomes = ledger.take_outcomes();
+            assert!(outcomes.iter().all(|outcome| outcome.is_acked));
+            assert!(outcomes.iter().map(|each| each.offset.get()).eq(offsets));
+        }
+        reactor.set_fenced(true);
+        let outcomes = ledger.take_outcomes();
+        assert!(outcomes.len() == 88 && outcomes.iter().all(|outcome| !outcome.is_acked));
+    }
+
+    #[test]
+    fn paused_due_messages_resume_at_a_review_unless_they_have_waited_long() {
+        for (waited_ms, is_published) in [(64, true), (1_000, false)] {
+            let mut reactor = reactor_with_subscribers(0);
+            let ledger = add_due_messages(&mut reactor, 1);
+            reactor.queues.due().pause();
+            reactor.publish_due();
+            assert!(!ledger.has_outcomes() && !reactor.queues.has_work());
+            let now = reactor.turn.now().plus_millis(waited_ms);
+            reactor.queues.due().review(now);
+            reactor.publish_due();
+            assert_eq!(ledger.take_outcomes()[0].is_acked, is_published);
+        }
     }
 
     #[test]

@@ -76,6 +76,10 @@ impl<T: Clone> Broadcasts<T> {
         self.pending.is_empty()
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.pending.len()
+    }
+
     pub(crate) fn is_congested(&self) -> bool {
         self.pending.len() >= CONGESTED_LEN || self.bytes >= CONGESTED_BYTES
     }

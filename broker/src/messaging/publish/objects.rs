@@ -27,9 +27,9 @@ use super::plan::{ObjectAppend, Plan, Refusal, RetainAction};
 use super::{PublishHandler, PublishOrigin, Waiter};
 use crate::internode::proposals::ClientWill;
 use crate::messaging::forwarding::MatchedObject;
+use crate::messaging::objects::DueMessage;
 use crate::messaging::persistent::{Append, fits_into_log};
 use crate::state::mailbox::PublishReply;
-use crate::state::turn::DueMessage;
 use crate::util::ids::{LogGeneration, PendingAckId};
 
 /// The partitions that a message is to be stored in.
@@ -439,6 +439,7 @@ impl PublishHandler<'_> {
     /// Publishes a delayed message, or holds it back if its author may no longer do so. Dropping
     /// its lease without an ack has it tried again.
     pub(crate) fn publish_delayed(&mut self, due: DueMessage) {
+        self.turn.add_work(1);
         let Some(record) = Record::decode(&due.record) else {
             return due.lease.ack();
         };

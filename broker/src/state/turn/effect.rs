@@ -8,7 +8,7 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::WillId;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::Message;
-use quorate_mqtt::session::{DeliveryLease, Redispatch};
+use quorate_mqtt::session::Redispatch;
 
 use crate::internode::proposals::{Continuation, DueWill};
 use crate::util::ids::{ConnectionKey, PendingAckId, SessionHandle};
@@ -51,8 +51,6 @@ pub(crate) enum Effect {
     Redispatch(Vec<Redispatch>),
     /// Publish a will that this node has taken, unless it is already being published or removed.
     PublishWill(DueWill),
-    /// Publish a delayed message that is due.
-    PublishDelayed(Box<DueMessage>),
     /// Stop serving the streams and queues of a connection that has closed.
     ReviewObjects(SessionHandle),
     /// Start or stop serving one subscription to a stream or queue.
@@ -75,14 +73,6 @@ pub(crate) enum Effect {
     },
     /// Fail the operation that waits for a command that will never be proposed.
     Abandon(Continuation),
-}
-
-#[derive(Debug)]
-pub(crate) struct DueMessage {
-    pub(crate) topic: Box<str>,
-    pub(crate) record: Box<[u8]>,
-    pub(crate) lease: Arc<DeliveryLease>,
-    pub(crate) is_retry: bool,
 }
 
 /// A subscription to a stream or queue that has been granted or removed.

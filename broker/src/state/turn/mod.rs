@@ -7,7 +7,7 @@ mod timer;
 use std::mem;
 use std::sync::Arc;
 
-pub(crate) use effect::{DueMessage, Effect, ObjectChange};
+pub(crate) use effect::{Effect, ObjectChange};
 use quorate_model::session::will::WillId;
 use quorate_model::state::command::Command;
 use quorate_mqtt::time::MonotonicTime;
@@ -312,6 +312,11 @@ impl Turn {
     /// Whether a connection that has been served since `work` was `started_at` must leave its
     /// remaining packets for the next turn.
     pub(crate) const fn must_yield(&self, started_at: usize) -> bool {
-        self.is_over_budget() && self.work - started_at >= WORK_ALLOWANCE
+        self.is_over_budget() && self.is_over_allowance(started_at)
+    }
+
+    /// Whether a whole allowance of work has been done since `work` was `started_at`.
+    pub(crate) const fn is_over_allowance(&self, started_at: usize) -> bool {
+        self.work - started_at >= WORK_ALLOWANCE
     }
 }

@@ -6,6 +6,7 @@
 
 mod consumers;
 mod deliveries;
+mod due;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
@@ -13,6 +14,8 @@ use std::sync::{Arc, Weak};
 
 use consumers::{Consumers, Partitions};
 use deliveries::{Deliveries, Ended};
+pub(crate) use due::DueMessage;
+use due::DueMessages;
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{ObjectId, Offset, Revision};
 use quorate_model::message_log::objects::Failure;
@@ -42,7 +45,7 @@ use crate::shared::Shared;
 use crate::state::connection::Connections;
 use crate::state::mailbox::GroupResponse;
 use crate::state::session::Sessions;
-use crate::state::turn::{DueMessage, Effect, Timer, Turn};
+use crate::state::turn::{Timer, Turn};
 use crate::util::handler;
 use crate::util::ids::SessionHandle;
 
@@ -83,6 +86,7 @@ pub(crate) struct Queues {
     /// The queues that the next review visits. An idle queue is not among them.
     active: BTreeSet<ObjectId>,
     publishes_delayed: bool,
+    due: DueMessages,
     ledger: Arc<AckLedger>,
     /// Stays set until the review that the timer starts has ended.
     is_timer_armed: bool,
@@ -220,6 +224,7 @@ impl Queues {
             sent_count: 0,
             active: BTreeSet::new(),
             publishes_delayed: false,
+            due: DueMessages::default(),
             ledger,
             is_timer_armed: false,
             review: None,
@@ -230,7 +235,14 @@ impl Queues {
 
     /// Whether the next turn has something to do.
     pub(crate) fn has_work(&self) -> bool {
-        self.ledger.has_outcomes() || !self.dispatchable.is_empty() || self.is_reviewing()
+        self.ledger.has_outcomes()
+            || !self.dispatchable.is_empty()
+            || self.is_reviewing()
+            || self.due.has_work()
+    }
+
+    pub(crate) const fn due(&mut self) -> &mut DueMessages {
+        &mut self.due
     }
 
     pub(crate) fn start_review(&mut self) {
@@ -448,6 +460,7 @@ impl QueueHandler<'_> {
             consumer.set_capacity(&key, DELAYED_WINDOW, 1);
         } else {
             consumer.retire(&key);
+            self.queues.due.return_all();
         }
         self.queues.publishes_delayed = is_chosen;
     }
@@ -511,6 +524,7 @@ impl QueueHandler<'_> {
                 topic: fetched.topic.into(),
                 record: fetched.body.into(),
                 is_retry: delivery.failed_attempts > 0,
+                assigned_at: now,
                 lease: state.ledger.lease_to(
                     THIS_NODE.0,
                     key,
@@ -519,7 +533,7 @@ impl QueueHandler<'_> {
                     delivery.is_redelivery,
                 ),
             };
-            return self.turn.emit(Effect::PublishDelayed(Box::new(due)));
+            return state.due.push(due);
         }
         delivery.offset = PartitionOffset::new(id, offset).pack();
         let id = id.object();
@@ -584,8 +598,9 @@ impl QueueHandler<'_> {
         }
         self.send_requests();
         let state = &mut *self.queues;
-        let needs_review =
-            !state.active.is_empty() || state.consumers.any(GroupConsumer::needs_review);
+        let needs_review = !state.active.is_empty()
+            || !state.due.is_empty()
+            || state.consumers.any(GroupConsumer::needs_review);
         if needs_review && !mem::replace(&mut state.is_timer_armed, true) {
             self.turn.set_timer_in(REVIEW_INTERVAL_MS, Timer::Queues);
         }
