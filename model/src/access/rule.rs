@@ -22,6 +22,8 @@ use crate::topic::filter::TopicFilterError;
 
 /// Limits the memory of a compiled regular expression, and so the time of one match.
 const MAX_REGEX_BYTES: usize = 64 * 1024;
+/// A match needs memory for each capture group in each state, which the size does not count.
+const MAX_REGEX_GROUPS: usize = 32;
 
 /// A rule applies if all of its conditions hold.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -248,9 +250,14 @@ impl NameMatcher {
     pub fn regex(pattern: &str) -> Result<Self, RuleError> {
         check_name(pattern)?;
         let regex = compile(pattern).map_err(|error| RuleError::Regex(error.to_string()))?;
+        if regex.captures_len() - 1 > MAX_REGEX_GROUPS {
+            let error = format!("more than {MAX_REGEX_GROUPS} capture groups; use `(?:...)`");
+            return Err(RuleError::Regex(error));
+        }
         Ok(Self::Regex(Box::new(NameRegex {
             pattern: pattern.to_owned(),
-            compiled: OnceLock::from(Some(regex)),
+            // It can be 10,000 times as large as its text, and an import can have a million.
+            compiled: OnceLock::new(),
         })))
     }
 
@@ -387,5 +394,19 @@ impl QosSet {
 impl FromIterator<QoS> for QosSet {
     fn from_iter<I: IntoIterator<Item = QoS>>(levels: I) -> Self {
         Self(levels.into_iter().fold(0, |set, qos| set | 1 << qos as u8))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn regex_is_kept_compiled_only_once_it_is_used() {
+        let Ok(NameMatcher::Regex(regex)) = NameMatcher::regex("a{1000}") else {
+            panic!("the pattern is valid");
+        };
+        assert!(regex.compiled.get().is_none());
+        assert!(regex.is_match(&"a".repeat(1_000)));
     }
 }

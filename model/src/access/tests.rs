@@ -201,7 +201,8 @@ fn invalid_rules_are_rejected() {
     assert_eq!(RuleTopic::filter(&long), Err(RuleError::TooLong));
     assert_eq!(NameMatcher::exact(&long), Err(RuleError::TooLong));
     assert_eq!(NameMatcher::exact(""), Err(RuleError::EmptyName));
-    for pattern in ["(", "(a{1000}){1000}"] {
+    assert!(NameMatcher::regex(&"(a)".repeat(32)).is_ok());
+    for pattern in ["(", "(a{1000}){1000}", &"(a)".repeat(33)] {
         let result = NameMatcher::regex(pattern);
         assert!(matches!(result, Err(RuleError::Regex(_))), "{pattern}");
     }
