@@ -1,6 +1,9 @@
 //! Errors of parsing and evaluation.
 
 const MAX_QUOTED_BYTES: usize = 40;
+/// A comparison costs the product of two lengths, and a schema can have 25,000 names.
+const MAX_COMPARED_BYTES: usize = 96;
+const MAX_COMPARISONS: usize = 1_024;
 
 pub(crate) type ParseResult<T> = Result<T, SyntaxError>;
 pub(crate) type EvalResult<T> = Result<T, EvalError>;
@@ -95,9 +98,15 @@ pub(crate) fn quote(text: &str) -> String {
 
 /// The candidate of which `name` is most likely a misspelling.
 pub(crate) fn nearest<'a>(name: &str, candidates: &[&'a str]) -> Option<&'a str> {
+    if name.len() > MAX_COMPARED_BYTES {
+        return None;
+    }
     let name = name.to_ascii_lowercase();
+    let max_distance = name.len() / 3;
     let (distance, candidate) = candidates
         .iter()
+        .filter(|candidate| candidate.len().abs_diff(name.len()) <= max_distance)
+        .take(MAX_COMPARISONS)
         .map(|candidate| {
             (
                 strsim::osa_distance(&name, &candidate.to_ascii_lowercase()),
@@ -105,7 +114,7 @@ pub(crate) fn nearest<'a>(name: &str, candidates: &[&'a str]) -> Option<&'a str>
             )
         })
         .min()?;
-    (distance <= name.len() / 3).then_some(candidate)
+    (distance <= max_distance).then_some(candidate)
 }
 
 pub(crate) fn unknown_field(name: &str, fields: &[&str]) -> String {
@@ -115,4 +124,20 @@ pub(crate) fn unknown_field(name: &str, fields: &[&str]) -> String {
         None => format!("the fields are: {}", fields.join(", ")),
     };
     format!("unknown field {}; {hint}", quote(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_for_a_similar_name_is_bounded() {
+        let long = "a".repeat(200);
+        assert_eq!(nearest(&long, &[&long[1..]]), None);
+        for (other, expected) in [(long.as_str(), Some("Batch")), ("Other", None)] {
+            let mut candidates = vec![other; MAX_COMPARISONS];
+            candidates.push("Batch");
+            assert_eq!(nearest("Bacth", &candidates), expected);
+        }
+    }
 }
