@@ -15,6 +15,20 @@ pub fn message_types(descriptor_set: &[u8]) -> Result<Vec<String>, InvalidSettin
     Ok(descriptors.message_types().map(str::to_owned).collect())
 }
 
+/// While it exists, the functions here need not parse its descriptor sets, which can take seconds.
+#[must_use]
+pub struct Preloaded {
+    _parsed: Vec<Descriptors>,
+}
+
+/// Leaves it to those functions to report an invalid one.
+pub fn preload<'a>(descriptor_sets: impl IntoIterator<Item = &'a [u8]>) -> Preloaded {
+    let parsed = descriptor_sets.into_iter().map(Descriptors::parse);
+    Preloaded {
+        _parsed: parsed.flatten().collect(),
+    }
+}
+
 /// Whether the rule is valid and names a schema.
 pub fn is_needed_by(sql: &str) -> bool {
     parse_rule(sql).is_ok_and(|rule| !rule.schema_uses().is_empty())

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use prost_reflect::prost::Message as _;
 use prost_reflect::prost_types::{
@@ -70,9 +70,29 @@ struct Compiled {
     short_names: BTreeMap<String, Option<usize>>,
 }
 
+/// The descriptor sets that this process has parsed. Hundreds of sinks can use one, and its types can
+/// take fifty times its size.
+fn parsed_sets() -> MutexGuard<'static, BTreeMap<Vec<u8>, Weak<Compiled>>> {
+    static PARSED: Mutex<BTreeMap<Vec<u8>, Weak<Compiled>>> = Mutex::new(BTreeMap::new());
+    PARSED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 impl Descriptors {
-    /// Validates a serialized `FileDescriptorSet`, which must include its imports.
+    /// Validates a serialized `FileDescriptorSet`, which must include its imports. While the result
+    /// exists, a call with the same bytes shares it, and takes almost no time.
     pub fn parse(descriptor_set: &[u8]) -> Result<Self, SchemaError> {
+        let in_use = parsed_sets().get(descriptor_set).and_then(Weak::upgrade);
+        if let Some(compiled) = in_use {
+            return Ok(Self(compiled));
+        }
+        let parsed = Self::parse_anew(descriptor_set)?;
+        let mut sets = parsed_sets();
+        sets.retain(|_, compiled| compiled.strong_count() > 0);
+        sets.insert(descriptor_set.to_vec(), Arc::downgrade(&parsed.0));
+        Ok(parsed)
+    }
+
+    fn parse_anew(descriptor_set: &[u8]) -> Result<Self, SchemaError> {
         if descriptor_set.len() > MAX_DESCRIPTOR_SET_BYTES {
             return Err(SchemaError(format!(
                 "the descriptor set is larger than {MAX_DESCRIPTOR_SET_BYTES} bytes; compile only \

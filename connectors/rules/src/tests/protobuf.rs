@@ -139,6 +139,18 @@ fn nesting_and_expansion_are_bounded() {
 }
 
 #[test]
+fn descriptor_set_that_is_in_use_is_not_parsed_again() {
+    let mut set = FileDescriptorSet::decode(DESCRIPTOR_SET).unwrap();
+    // No other test has this one.
+    set.file.last_mut().unwrap().name = Some("shared.proto".to_owned());
+    let [first, second] = [(); 2].map(|()| Descriptors::parse(&set.encode_to_vec()).unwrap());
+    let other = Descriptors::parse(DESCRIPTOR_SET).unwrap();
+    let address = |each: &Descriptors| each.message_types().next().unwrap().as_ptr();
+    assert_eq!(address(&first), address(&second));
+    assert_ne!(address(&first), address(&other));
+}
+
+#[test]
 fn unusable_descriptor_sets_are_refused_with_advice() {
     let refusal = |bytes: &[u8]| Descriptors::parse(bytes).unwrap_err().to_string();
     let changed = |change: fn(&mut FileDescriptorProto)| {

@@ -106,6 +106,7 @@ async fn apply(
 ) -> Result<ApplyPlan, Problem> {
     let version = catalog::cluster_version(node).await?;
     let (before, secrets) = catalog::current_with_secrets(node).await?;
+    let _schemas = catalog::preload_schemas(&before, scope, declared.descriptor_sets()).await?;
     let mut plan = declared.plan(
         before.iter().filter(|object| is_visible(object, scope)),
         &secrets,

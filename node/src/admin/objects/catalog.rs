@@ -14,6 +14,7 @@ use quorate_admin::api::{
     PartitionInfo, PartitionState, Problem, TestOptions, UpdateOptions, WorkerInfo, WorkerState,
 };
 use quorate_connectors::escaping;
+use quorate_connectors::schemas::{Preloaded, preload};
 use quorate_model::access::Tenants;
 use quorate_model::ids::{NodeId, ObjectId};
 use quorate_model::message_log::objects::{ObjectStats, PendingAction};
@@ -28,7 +29,7 @@ use super::audience::{is_visible, local_tenants};
 use super::declarations::{Change, StoredSecrets};
 use super::publishers::Naming;
 use super::{edits, loss, messages, placement, publishers, settings, stream_sinks, workers};
-use crate::admin::access::confirm;
+use crate::admin::access::{blocking, confirm};
 use crate::admin::caller::Caller;
 use crate::admin::discard;
 use crate::admin::local_node::LocalNode;
@@ -44,6 +45,22 @@ pub(super) fn local(node: &LocalNode) -> Result<Catalog, Problem> {
 /// Includes all committed changes. Needs a core and a quorum.
 pub(super) async fn current(node: &LocalNode) -> Result<Catalog, Problem> {
     node.read(|state| state.view().catalog().clone()).await
+}
+
+/// Parses the scope's schemas and the `added` ones off the async runtime. Keep the result while
+/// changes of sinks are planned, or each of them parses its schemas there.
+pub(super) async fn preload_schemas(
+    catalog: &Catalog,
+    scope: Scope,
+    added: Vec<Vec<u8>>,
+) -> Result<Preloaded, Problem> {
+    let registry = catalog.schemas().clone();
+    blocking(move || {
+        let stored = registry.of_tenant(scope.tenant);
+        let sets = stored.map(|schema| &schema.descriptor_set).chain(&added);
+        Ok(preload(sets.map(Vec::as_slice)))
+    })
+    .await
 }
 
 /// Like `current`.
@@ -173,6 +190,7 @@ pub(super) async fn create(
     declaration.fit_into(local_tenants(node)?.quotas(scope.tenant));
     let spec = declaration.into_new(version);
     let catalog = current(node).await?;
+    let _schemas = preload_schemas(&catalog, scope, Vec::new()).await?;
     let change = Change::create(name.clone(), spec, catalog.schemas(), version)?;
     // A test can create a table, so it is skipped if the creation is going to be rejected.
     let exists = catalog.find(kind, &name).is_some();
@@ -212,6 +230,7 @@ pub(super) async fn update(
     let object = find(&catalog, scope, kind, name)?;
     let draft = settings::merge(object.spec.clone(), scope, settings)?;
     let version = cluster_version(node).await?;
+    let _schemas = preload_schemas(&catalog, scope, Vec::new()).await?;
     let mut change = Change::update(&object, draft, &stored, catalog.schemas(), version)?;
     edits::plan(&mut change, options.reprocess, version)?;
     let changes = slice::from_ref(&change);

@@ -129,6 +129,10 @@ impl DeclaredObjects {
         }
     }
 
+    pub(super) fn descriptor_sets(&self) -> Vec<Vec<u8>> {
+        self.schemas.values().cloned().collect()
+    }
+
     /// See [`Declaration::fit_into`].
     pub(super) fn fit_into(&mut self, quotas: TenantQuotas) {
         for declaration in self.objects.values_mut() {

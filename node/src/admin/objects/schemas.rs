@@ -123,6 +123,7 @@ async fn update_schema(
     let descriptor_set = validate(&request.descriptor_set).await?;
     let before = catalog::current(&node).await?;
     let latest = find(&before, scope, &name)?;
+    let _schemas = catalog::preload_schemas(&before, scope, vec![descriptor_set.clone()]).await?;
     let mut id = latest.id.clone();
     if latest.descriptor_set != descriptor_set {
         id.version += 1;
