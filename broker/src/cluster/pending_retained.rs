@@ -61,6 +61,8 @@ struct PendingMessage {
     prev_revision: Option<Revision>,
     /// When to stop waiting for the message to appear in the view.
     deadline: MonotonicTime,
+    /// What the view held at the last look. Each packet of a waiting subscriber causes one.
+    seen: ViewEntry,
 }
 
 /// A topic's retained message in the view. Both fields are `None` if it has none.
@@ -91,7 +93,7 @@ impl PendingRetained {
             fits_quota = (view.retained_count() as u64) < quotas.retained_messages
                 && bytes < quotas.retained_bytes;
         });
-        let view_entry = read_view_entry(&topic, control);
+        let view_entry = self.view_entry(&topic, control);
         // Called only to remove resolved messages.
         self.oldest_pending_seq(control, now);
         let mut index = self.index.lock();
@@ -114,6 +116,7 @@ impl PendingRetained {
             payload_hash,
             prev_revision: view_entry.revision,
             deadline: now.plus_millis(wait_ms),
+            seen: view_entry,
         };
         if let Some(previous) = index.by_topic.insert(topic.clone(), pending) {
             index.by_seq.remove(&previous.seq);
@@ -158,7 +161,7 @@ impl PendingRetained {
             let Some((topic, pending)) = oldest else {
                 break;
             };
-            if now < pending.deadline && !pending.is_resolved(read_view_entry(&topic, control), now)
+            if now < pending.deadline && !pending.is_resolved(self.view_entry(&topic, control), now)
             {
                 return pending.seq;
             }
@@ -198,7 +201,7 @@ impl PendingRetained {
         drop(index);
         let mut matching = matching.into_iter();
         let first_match = matching
-            .find(|(topic, pending)| !pending.is_resolved(read_view_entry(topic, control), now));
+            .find(|(topic, pending)| !pending.is_resolved(self.view_entry(topic, control), now));
         first_match
             .map(|(_, pending)| pending.seq)
             .or(first_unscanned)
@@ -217,7 +220,7 @@ impl PendingRetained {
         let entry = entry.map(|(topic, pending)| (topic.clone(), *pending));
         drop(index);
         entry.is_some_and(|(topic, pending)| {
-            !pending.is_resolved(read_view_entry(&topic, control), now)
+            !pending.is_resolved(self.view_entry(&topic, control), now)
         })
     }
 
@@ -231,7 +234,7 @@ impl PendingRetained {
     ) -> bool {
         let pending = self.index.lock().by_topic.get(topic).copied();
         pending.is_some_and(|pending| {
-            pending.seq > after_seq && !pending.is_resolved(read_view_entry(topic, control), now)
+            pending.seq > after_seq && !pending.is_resolved(self.view_entry(topic, control), now)
         })
     }
 
@@ -252,6 +255,25 @@ impl PendingRetained {
     pub(crate) fn contains_topic(&self, topic: &TopicName) -> bool {
         self.pending_count.load(Ordering::SeqCst) > 0
             && self.index.lock().by_topic.contains_key(topic)
+    }
+
+    /// The index must not be locked.
+    fn view_entry(&self, topic: &TopicName, control: &dyn ControlPlane) -> ViewEntry {
+        let pending = self.index.lock().by_topic.get(topic).copied();
+        let seen = pending.map(|pending| pending.seen).unwrap_or_default();
+        let mut entry = ViewEntry::default();
+        control.view(&mut |view| {
+            if let Some(retained) = view.retained(topic) {
+                entry = seen.updated(retained.revision, &retained.message.payload);
+            }
+        });
+        if pending.is_some()
+            && entry.revision != seen.revision
+            && let Some(pending) = self.index.lock().by_topic.get_mut(topic)
+        {
+            pending.seen = entry;
+        }
+        entry
     }
 }
 
@@ -276,22 +298,31 @@ impl PendingMessage {
     }
 }
 
-fn read_view_entry(topic: &TopicName, control: &dyn ControlPlane) -> ViewEntry {
-    let mut view_entry = ViewEntry::default();
-    control.view(&mut |view| {
-        if let Some(retained) = view.retained(topic) {
-            view_entry = ViewEntry {
-                revision: Some(retained.revision),
-                payload_hash: Some(content_hash(&retained.message.payload)),
-            };
+impl ViewEntry {
+    /// Hashes the payload only if this entry is of another revision.
+    fn updated(self, revision: Revision, payload: &[u8]) -> Self {
+        if self.revision == Some(revision) {
+            return self;
         }
-    });
-    view_entry
+        Self {
+            revision: Some(revision),
+            payload_hash: Some(content_hash(payload)),
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn payload_is_hashed_once_for_each_revision() {
+        let seen = ViewEntry::default().updated(Revision::new(1), b"a");
+        for (revision, hashed) in [(1, b"a"), (2, b"b")] {
+            let entry = seen.updated(Revision::new(revision), b"b");
+            assert_eq!(entry.payload_hash, Some(content_hash(hashed)));
+        }
+    }
 
     #[test]
     fn message_resolves_when_view_has_it_or_wait_expires() {
@@ -301,6 +332,7 @@ mod tests {
             payload_hash,
             prev_revision: Some(Revision::new(1)),
             deadline: at(10),
+            seen: ViewEntry::default(),
         };
         let view_entry = |revision, payload_hash| ViewEntry {
             revision: Some(Revision::new(revision)),
