@@ -1,10 +1,10 @@
-//! Tests of a batch from the tail of the message log that exceeds the work budget of one turn.
+//! Tests of a batch from the tail of the message log, or a replay, that exceeds one turn's budget.
 //!
 //! The broker has no threads here. It runs a turn whenever a client waits for input, so that a test
 //! can act between two parts of a batch.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::num::NonZeroU16;
+use std::num::{NonZeroU16, NonZeroU32};
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -12,10 +12,12 @@ use std::time::Instant;
 use quorate_broker::SteppedBroker;
 use quorate_model::ids::Timestamp;
 use quorate_model::retained::QoS;
+use quorate_mqtt::packet::{Connect, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    Client, LocalControlPlane, TEST_TIMEOUT, TestBroker, persistent_connect, tenants,
+    Client, LocalControlPlane, TEST_TIMEOUT, TestBroker, persistent_connect, retained_message,
+    tenants,
 };
 
 /// Together, these make three and a half times as many deliveries as one turn allows.
@@ -85,6 +87,10 @@ impl Fixture {
     }
 
     fn connect(&self, id: &str) -> Client {
+        self.connect_with(&persistent_connect(Version::V5, id))
+    }
+
+    fn connect_with(&self, connect: &Connect<'_>) -> Client {
         let (socket, broker_end) = UnixStream::pair().unwrap();
         socket.set_nonblocking(true).unwrap();
         self.broker
@@ -95,7 +101,7 @@ impl Fixture {
         let broker = Arc::clone(&self.broker);
         let stream = Box::new(SteppingStream { socket, broker });
         let mut client = Client::from_stream(stream, Version::V5);
-        client.connect(&persistent_connect(Version::V5, id));
+        client.connect(connect);
         client
     }
 
@@ -156,4 +162,23 @@ fn tail_batch_that_spans_turns_keeps_its_order_and_the_cursors() {
     // A client that has acknowledged nothing keeps all of its messages.
     let lag = fixture.disconnect(busy.swap_remove(1), "1");
     assert!(lag > u64::from(MESSAGES), "{lag}");
+}
+
+#[test]
+fn replay_of_messages_that_are_too_large_to_send_takes_several_turns() {
+    let fixture = Fixture::start();
+    let mut client = fixture.connect_with(&Connect {
+        maximum_packet_size: NonZeroU32::new(1_024),
+        ..Connect::new(Version::V5, "client")
+    });
+    let payload = vec![7; 900_000];
+    for topic in (0..16).map(|number| format!("a/a/a/{number}")) {
+        client.publish(&retained_message(&topic, QoS::AtLeastOnce, &payload));
+    }
+    client.publish(&retained_message("z", QoS::AtLeastOnce, b"last"));
+    let filters = "+/+/+/+ +/+/a/+ +/a/+/+ +/a/a/+ a/+/+/+ a/+/a/+ a/a/+/+ a/a/a/+ z".split(' ');
+    let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
+    client.subscribe(&Vec::from_iter(filters.map(|filter| (filter, options))));
+    client.expect_nothing_pending();
+    client.expect_message("z", b"last");
 }

@@ -54,6 +54,11 @@ const MAX_TOPICS_PER_SCAN: usize = 64;
 const SCAN_OVERHEAD_TOPICS: usize = 4;
 /// Number of topics to visit before assuming that a filter matches some retained message.
 const MAX_TOPICS_PER_PROBE: usize = 4;
+/// Number of filters of one SUBSCRIBE to probe before assuming that the next one matches.
+const MAX_PROBES: usize = 256;
+/// A message counts as a further topic for each multiple of this size. It is hashed or copied even
+/// if it is then not sent.
+const MESSAGE_BYTES_PER_TOPIC: usize = 4_096;
 /// Scan budget of one turn, shared by all replays so that they do not starve other work.
 const MAX_SCANNED_TOPICS_PER_TURN: usize = 4_096;
 /// A replay adds to a connection's output only below this size. Small messages are copied into it,
@@ -146,10 +151,14 @@ impl ReplayHandler<'_> {
         slot: u32,
         replays: &[(ReplayKey, RetainedCursor)],
     ) -> bool {
-        let reliable = replays.iter().filter(|(key, cursor)| {
-            cursor.qos != QoS::AtMostOnce && self.may_match_retained(&key.filter)
-        });
-        let Some(first) = reliable.map(|(key, _)| key).min() else {
+        let reliable = replays
+            .iter()
+            .filter(|(_, cursor)| cursor.qos != QoS::AtMostOnce);
+        let keys = BTreeSet::from_iter(reliable.map(|(key, _)| key));
+        let Some((_, first)) = keys.into_iter().enumerate().find(|(probes, key)| {
+            (*probes >= MAX_PROBES && self.is_anything_retained())
+                || self.may_match_retained(&key.filter)
+        }) else {
             return false;
         };
         let Some(persistent) = &mut self.sessions[session].persistent else {
@@ -474,6 +483,7 @@ impl ReplayHandler<'_> {
                 if cursor.is_delivered_by_log(retained) {
                     return self.can_scan(session);
                 }
+                self.charge_size(retained);
                 if cursor.deferred_topics.len() < MAX_DEFERRED_TOPICS
                     && shared.pending_retained.contains_topic(topic)
                 {
@@ -483,7 +493,7 @@ impl ReplayHandler<'_> {
                 } else if !delivered_live.covers(topic, retained, cursor) {
                     self.send_retained(session, cursor, topic, retained);
                 }
-                self.can_scan(session)
+                self.replays.scan_budget > 0 && self.can_scan(session)
             });
         });
         self.replays.charge(scan.visited + SCAN_OVERHEAD_TOPICS);
@@ -506,7 +516,8 @@ impl ReplayHandler<'_> {
         delivered_live: &DeliveredLive,
     ) -> bool {
         let control = &*self.shared.control;
-        while self.can_scan(session)
+        while self.replays.scan_budget > 0
+            && self.can_scan(session)
             && let Some(topic) = cursor.deferred_topics.pop()
         {
             let pending_retained = &self.shared.pending_retained;
@@ -527,8 +538,11 @@ impl ReplayHandler<'_> {
                 continue;
             }
             control.view(&mut |view| {
-                if let Some(retained) = view.retained(&topic)
-                    && !cursor.is_delivered_by_log(retained)
+                let Some(retained) = view.retained(&topic) else {
+                    return;
+                };
+                self.charge_size(retained);
+                if !cursor.is_delivered_by_log(retained)
                     && !delivered_live.covers(&topic, retained, cursor)
                 {
                     self.send_retained(session, cursor, &topic, retained);
@@ -537,6 +551,11 @@ impl ReplayHandler<'_> {
             self.replays.charge(1);
         }
         cursor.deferred_topics.is_empty()
+    }
+
+    fn charge_size(&mut self, retained: &Retained) {
+        self.replays
+            .charge(retained.message.bytes() / MESSAGE_BYTES_PER_TOPIC);
     }
 
     /// Whether the session can take the next message that a scan finds.
