@@ -23,7 +23,7 @@ use crate::topic::filter::TopicFilterError;
 /// Limits the memory of a compiled regular expression, and so the time of one match.
 const MAX_REGEX_BYTES: usize = 64 * 1024;
 /// A match needs memory for each capture group in each state, which the size does not count.
-const MAX_REGEX_GROUPS: usize = 32;
+const MAX_REGEX_GROUPS: usize = 16;
 
 /// A rule applies if all of its conditions hold.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -248,10 +248,19 @@ impl NameMatcher {
     }
 
     pub fn regex(pattern: &str) -> Result<Self, RuleError> {
+        Self::regex_with_groups(pattern, usize::MAX)
+    }
+
+    /// Like `regex`, for a pattern that a tenant's administrator may have written.
+    pub fn imported_regex(pattern: &str) -> Result<Self, RuleError> {
+        Self::regex_with_groups(pattern, MAX_REGEX_GROUPS)
+    }
+
+    fn regex_with_groups(pattern: &str, max_groups: usize) -> Result<Self, RuleError> {
         check_name(pattern)?;
         let regex = compile(pattern).map_err(|error| RuleError::Regex(error.to_string()))?;
-        if regex.captures_len() - 1 > MAX_REGEX_GROUPS {
-            let error = format!("more than {MAX_REGEX_GROUPS} capture groups; use `(?:...)`");
+        if regex.captures_len() - 1 > max_groups {
+            let error = format!("more than {max_groups} capture groups; use `(?:...)`");
             return Err(RuleError::Regex(error));
         }
         Ok(Self::Regex(Box::new(NameRegex {

@@ -201,8 +201,10 @@ fn invalid_rules_are_rejected() {
     assert_eq!(RuleTopic::filter(&long), Err(RuleError::TooLong));
     assert_eq!(NameMatcher::exact(&long), Err(RuleError::TooLong));
     assert_eq!(NameMatcher::exact(""), Err(RuleError::EmptyName));
-    assert!(NameMatcher::regex(&"(a)".repeat(32)).is_ok());
-    for pattern in ["(", "(a{1000}){1000}", &"(a)".repeat(33)] {
+    assert!(NameMatcher::imported_regex(&"(a)".repeat(16)).is_ok());
+    assert!(NameMatcher::imported_regex(&"(a)".repeat(17)).is_err());
+    assert!(NameMatcher::regex(&"(a)".repeat(17)).is_ok());
+    for pattern in ["(", "(a{1000}){1000}"] {
         let result = NameMatcher::regex(pattern);
         assert!(matches!(result, Err(RuleError::Regex(_))), "{pattern}");
     }

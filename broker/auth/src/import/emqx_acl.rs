@@ -182,7 +182,9 @@ fn restrict_address(
 fn name_matcher(term: &Term) -> Result<NameMatcher, String> {
     match (term, term.as_tagged()) {
         (Term::Text(name), _) => NameMatcher::exact(name).map_err(to_message),
-        (_, Some(("re", Term::Text(pattern)))) => NameMatcher::regex(pattern).map_err(to_message),
+        (_, Some(("re", Term::Text(pattern)))) => {
+            NameMatcher::imported_regex(pattern).map_err(to_message)
+        }
         _ => Err("a name must be a quoted string or `{re, \"PATTERN\"}`".into()),
     }
 }
