@@ -49,7 +49,9 @@ pub use partition::{
     HeldPublishers, MAX_PARTITIONS, ObjectShard, Partition, PartitionOffset, Partitioning, Phase,
     fair_limit,
 };
-pub use payload_schema::{MAX_SCHEMA_BYTES, PayloadSchema, SchemaId, SchemaRegistry};
+pub use payload_schema::{
+    MAX_SCHEMA_BYTES, MAX_SCHEMAS, MAX_TOTAL_SCHEMA_BYTES, PayloadSchema, SchemaId, SchemaRegistry,
+};
 pub use placement::{ConnectorPlacement, HANDOVER_MS, NO_KAFKA_SUFFIX, Relocation};
 pub use publisher::{Holding, ObjectUsage, Part, Publisher};
 pub use shard_catalog::ShardCatalog;

@@ -16,8 +16,8 @@ use crate::table::{Schema, Table};
 
 pub const MAX_SCHEMA_BYTES: usize = 256 * 1024;
 /// This and `MAX_TOTAL_SCHEMA_BYTES` count each version.
-pub(super) const MAX_SCHEMAS: usize = 256;
-pub(super) const MAX_TOTAL_SCHEMA_BYTES: usize = 8 << 20;
+pub const MAX_SCHEMAS: usize = 256;
+pub const MAX_TOTAL_SCHEMA_BYTES: usize = 8 << 20;
 
 /// One version of a schema.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]

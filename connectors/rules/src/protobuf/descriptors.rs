@@ -88,6 +88,10 @@ impl Descriptors {
         let parsed = Self::parse_anew(descriptor_set)?;
         let mut sets = parsed_sets();
         sets.retain(|_, compiled| compiled.strong_count() > 0);
+        // Another thread may have parsed it meanwhile.
+        if let Some(compiled) = sets.get(descriptor_set).and_then(Weak::upgrade) {
+            return Ok(Self(compiled));
+        }
         sets.insert(descriptor_set.to_vec(), Arc::downgrade(&parsed.0));
         Ok(parsed)
     }

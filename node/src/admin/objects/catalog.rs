@@ -14,13 +14,13 @@ use quorate_admin::api::{
     PartitionInfo, PartitionState, Problem, TestOptions, UpdateOptions, WorkerInfo, WorkerState,
 };
 use quorate_connectors::escaping;
-use quorate_connectors::schemas::{Preloaded, preload};
+use quorate_connectors::schemas::{Preloaded, is_needed_by, preload};
 use quorate_model::access::Tenants;
 use quorate_model::ids::{NodeId, ObjectId};
 use quorate_model::message_log::objects::{ObjectStats, PendingAction};
 use quorate_model::object::{
-    Catalog, CatalogCommand, CatalogRejection, Object, ObjectKind, ObjectStatus, ObjectUsage,
-    Partition, Phase,
+    Catalog, CatalogCommand, CatalogRejection, Object, ObjectKind, ObjectSpec, ObjectStatus,
+    ObjectUsage, Partition, Phase,
 };
 use quorate_model::state::command::Command;
 use tokio::time::timeout;
@@ -61,6 +61,21 @@ pub(super) async fn preload_schemas(
         Ok(preload(sets.map(Vec::as_slice)))
     })
     .await
+}
+
+/// Like `preload_schemas`, for one object. `None` unless it has a rule that names a schema.
+pub(super) async fn preload_schemas_for(
+    draft: &ObjectSpec,
+    catalog: &Catalog,
+    scope: Scope,
+) -> Result<Option<Preloaded>, Problem> {
+    let sql = draft
+        .connector()
+        .and_then(|connector| connector.sql.as_deref());
+    if !sql.is_some_and(is_needed_by) {
+        return Ok(None);
+    }
+    preload_schemas(catalog, scope, Vec::new()).await.map(Some)
 }
 
 /// Like `current`.
@@ -190,7 +205,7 @@ pub(super) async fn create(
     declaration.fit_into(local_tenants(node)?.quotas(scope.tenant));
     let spec = declaration.into_new(version);
     let catalog = current(node).await?;
-    let _schemas = preload_schemas(&catalog, scope, Vec::new()).await?;
+    let _schemas = preload_schemas_for(&spec, &catalog, scope).await?;
     let change = Change::create(name.clone(), spec, catalog.schemas(), version)?;
     // A test can create a table, so it is skipped if the creation is going to be rejected.
     let exists = catalog.find(kind, &name).is_some();
@@ -230,7 +245,7 @@ pub(super) async fn update(
     let object = find(&catalog, scope, kind, name)?;
     let draft = settings::merge(object.spec.clone(), scope, settings)?;
     let version = cluster_version(node).await?;
-    let _schemas = preload_schemas(&catalog, scope, Vec::new()).await?;
+    let _schemas = preload_schemas_for(&draft, &catalog, scope).await?;
     let mut change = Change::update(&object, draft, &stored, catalog.schemas(), version)?;
     edits::plan(&mut change, options.reprocess, version)?;
     let changes = slice::from_ref(&change);

@@ -12,8 +12,9 @@ use quorate_connectors::schemas::{check_replacement, pin};
 use quorate_model::access::TenantQuotas;
 use quorate_model::ids::{ObjectId, Timestamp};
 use quorate_model::object::{
-    Catalog, CatalogCommand, CatalogRejection, MAX_CONNECTORS, MAX_OBJECTS, MAX_SINKS_PER_STREAM,
-    Object, ObjectKind, ObjectName, ObjectSpec, Options, PayloadSchema, SchemaId, SchemaRegistry,
+    Catalog, CatalogCommand, CatalogRejection, MAX_CONNECTORS, MAX_OBJECTS, MAX_SCHEMAS,
+    MAX_SINKS_PER_STREAM, MAX_TOTAL_SCHEMA_BYTES, Object, ObjectKind, ObjectName, ObjectSpec,
+    Options, PayloadSchema, SchemaId, SchemaRegistry,
 };
 use serde::Deserialize;
 use toml::Spanned;
@@ -254,12 +255,17 @@ fn parse_schemas(
     tables: &[Spanned<NewSchema>],
 ) -> Result<BTreeMap<ObjectName, Vec<u8>>, Problem> {
     let mut declared = BTreeMap::new();
+    let mut bytes = 0;
     for table in tables {
         let invalid = |problem: Problem| error_at(text, table.span().start, &problem.error);
         let given = table.get_ref();
         let name = parse_name(scope.tenant, &given.name).map_err(invalid)?;
         let descriptor_set =
             schemas::parse_descriptor_set(&given.descriptor_set).map_err(invalid)?;
+        bytes += descriptor_set.len();
+        if declared.len() == MAX_SCHEMAS || bytes > MAX_TOTAL_SCHEMA_BYTES {
+            return Err(invalid(Problem::usage(CatalogRejection::SchemaLimit)));
+        }
         if declared.insert(name, descriptor_set).is_some() {
             let error = format!("schema `{}` is declared twice", given.name);
             return Err(error_at(text, table.span().start, &error));
@@ -600,6 +606,12 @@ mod tests {
         assert!(added(&SchemaRegistry::default().with(first)).is_empty());
         let exported = declared.to_toml();
         assert_eq!(DeclaredObjects::parse_in(ACME, &exported), Ok(declared));
+
+        for (count, is_valid) in [(MAX_SCHEMAS, true), (MAX_SCHEMAS + 1, false)] {
+            let tables = (0..count).map(|number| text.replace("'s'", &format!("'s{number}'")));
+            let result = DeclaredObjects::parse_in(ACME, &String::from_iter(tables));
+            assert_eq!(result.is_ok(), is_valid);
+        }
     }
 
     #[test]

@@ -118,7 +118,7 @@ pub(super) async fn preview(
     let (objects, stored) = catalog::current_with_secrets(node).await?;
     let sink = catalog::find(&objects, scope, ObjectKind::Sink, name)?;
     let draft = settings::merge(sink.spec.clone(), scope, given)?;
-    let _schemas = catalog::preload_schemas(&objects, scope, Vec::new()).await?;
+    let _schemas = catalog::preload_schemas_for(&draft, &objects, scope).await?;
     let mut change = Change::update(&sink, draft, &stored, objects.schemas(), version)?;
     plan(&mut change, false, version)?;
     let CatalogCommand::Update { mut spec, .. } = change.command else {
