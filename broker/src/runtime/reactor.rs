@@ -266,7 +266,7 @@ impl Reactor {
         timeout: Option<Duration>,
     ) -> io::Result<()> {
         self.poll(events, timeout)?;
-        self.replays.start_turn();
+        self.replays.renew_budget();
         self.sweep.start_turn(SWEEP_SLOTS_PER_TURN);
         self.tenant_sweeps.start_turn(SWEEP_SLOTS_PER_TURN);
         self.certificate_sweep.start_turn(SWEEP_SLOTS_PER_TURN);
@@ -298,6 +298,8 @@ impl Reactor {
         self.advance_sweep();
         let postponed = mem::take(&mut self.postponed_redispatches);
         self.redispatch(postponed);
+        // A client's packets advance its own replay, which must not keep the others waiting.
+        self.replays.renew_budget();
         self.replay_handler().advance_scheduled();
         self.run_effects();
         self.advance_wake_ups();

@@ -59,7 +59,8 @@ const MAX_PROBES: usize = 256;
 /// A message counts as a further topic for each multiple of this size. It is hashed or copied even
 /// if it is then not sent.
 const MESSAGE_BYTES_PER_TOPIC: usize = 4_096;
-/// Scan budget of one turn, shared by all replays so that they do not starve other work.
+/// Scan budget of one turn, so that replays do not starve other work. The replays that packets
+/// advance share one, and the scheduled ones another.
 const MAX_SCANNED_TOPICS_PER_TURN: usize = 4_096;
 /// A replay adds to a connection's output only below this size. Small messages are copied into it,
 /// and a whole fleet may subscribe over stalled links.
@@ -86,7 +87,7 @@ pub(crate) struct Replays {
 }
 
 impl Replays {
-    pub(crate) const fn start_turn(&mut self) {
+    pub(crate) const fn renew_budget(&mut self) {
         self.scan_budget = MAX_SCANNED_TOPICS_PER_TURN;
     }
 
@@ -658,13 +659,13 @@ mod tests {
         replays.wait(second, Some(2));
         replays.unblock(|sequence| sequence == 1);
         assert_eq!(replays.next_scheduled(), None);
-        replays.start_turn();
+        replays.renew_budget();
         assert_eq!(replays.next_scheduled(), Some(second));
         assert!(replays.has_blocked() && !replays.has_scheduled());
         replays.unblock(|_| false);
         replays.charge(MAX_SCANNED_TOPICS_PER_TURN + 1);
         assert_eq!(replays.next_scheduled(), None);
-        replays.start_turn();
+        replays.renew_budget();
         assert_eq!(replays.next_scheduled(), Some(first));
     }
 }
