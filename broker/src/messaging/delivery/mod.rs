@@ -55,7 +55,7 @@ const MAX_MEMBER_ATTEMPTS: u8 = 16;
 /// A broadcast is routed, and its large outputs are written, this many subscribers at a time.
 const MAX_SLICE_TARGETS: usize = 256;
 /// A delivery may hash its topic, and compare it with ACL rules. This much takes one unit of work.
-const DELIVERED_TOPIC_BYTES_PER_WORK: usize = 1_024;
+pub(crate) const DELIVERED_TOPIC_BYTES_PER_WORK: usize = 1_024;
 
 pub(crate) struct LocalDelivery {
     reactor: ReactorNumber,

@@ -13,7 +13,7 @@ use quorate_mqtt::session::{
     AckLedger, DeliveryLease, DeliveryOutcome, DeliverySource, DropReason, Session,
 };
 
-use crate::messaging::delivery::DeliveryHandler;
+use crate::messaging::delivery::{DELIVERED_TOPIC_BYTES_PER_WORK, DeliveryHandler};
 use crate::shared::Shared;
 use crate::state::session::{Sessions, Target};
 use crate::util::ids::{ConnectionKey, SessionHandle};
@@ -69,7 +69,11 @@ impl Outlet {
     ) -> DeliveryOutcome {
         let mut target = Target::new(self.session.key, self.qos, false, self.subscription_id);
         target.source = source;
-        handler.turn.add_work(1);
+        // The topic of the PUBLISH is built from both.
+        let bytes = self.filter.as_str().len() + message.topic.len();
+        handler
+            .turn
+            .add_work(1 + bytes / DELIVERED_TOPIC_BYTES_PER_WORK);
         let outcome = handler.deliver_to_session(message, &mut target, None);
         if let Some(lease) = target.source.take_lease().and_then(Arc::into_inner) {
             lease.cancel();
@@ -96,4 +100,42 @@ pub(super) fn clock_offset(shared: &Shared) -> ClockOffset {
 /// The value of `TIME_PROPERTY`: the Unix time in microseconds, as in EMQX.
 pub(super) const fn time_property(clock_offset: ClockOffset, time: Timestamp) -> u64 {
     clock_offset.to_wall(time).get().saturating_mul(1_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::messaging::delivery::LocalDelivery;
+    use crate::runtime::fixture::{Fixture, message};
+
+    #[test]
+    fn delivery_counts_as_more_work_if_its_filter_is_long() {
+        let mut fixture = Fixture::new();
+        let session = fixture.session("reader");
+        let filter = format!("$stream/s@{}/#", "0".repeat(60 * 1_024));
+        let outlet = Outlet {
+            id: OutletId(1),
+            session: fixture.sessions.handle(session),
+            connection: ConnectionKey {
+                slot: 0,
+                generation: 0,
+            },
+            filter: TopicFilter::new(filter.as_str()).unwrap(),
+            topic: DeliveryTopic::Subscribed,
+            qos: QoS::AtMostOnce,
+            no_local: false,
+            subscription_id: None,
+        };
+        let lease = outlet.new_lease(&AckLedger::new(|| {}), Offset::default(), false);
+        let mut handler = DeliveryHandler {
+            shared: &fixture.shared,
+            delivery: &mut LocalDelivery::new(fixture.turn.reactor(), 1),
+            turn: &mut fixture.turn,
+            connections: &mut fixture.connections,
+            sessions: &mut fixture.sessions,
+        };
+        let message = message(QoS::AtMostOnce, b"");
+        outlet.send(&mut handler, &message, DeliverySource::Stream(lease));
+        assert_eq!(fixture.turn.work(), 61);
+    }
 }
