@@ -73,7 +73,7 @@ pub(super) struct LogProgress {
     /// Messages that the cluster may currently list as received or unconfirmed: those in the last
     /// checkpoint known to be committed, or in any later one.
     /// The value is the sequence number from which on the checkpoints omit the message, if they do.
-    maybe_committed: BTreeMap<LogPosition, Option<u32>>,
+    maybe_committed: BTreeMap<(PacketId, LogPosition), Option<u32>>,
     /// Unconfirmed messages that were withheld, and whose PUBCOMP is outstanding. They hold back
     /// the cursor, behind which the next node would take them for abandoned.
     releasing: BTreeMap<PacketId, LogPosition>,
@@ -104,10 +104,10 @@ impl LogProgress {
             self.outstanding.first(),
             self.received.first(),
             self.unconfirmed.first(),
-            self.maybe_committed.keys().next(),
         ];
-        let mut firsts = firsts.into_iter().flatten();
-        firsts.all(|first| first.shard == LogPosition::REPLAY_SHARD)
+        let listed = self.maybe_committed.keys().map(|(_, listed)| listed);
+        let mut positions = firsts.into_iter().flatten().chain(listed);
+        positions.all(|position| position.shard == LogPosition::REPLAY_SHARD)
     }
 
     /// Whether a QoS 2 message is listed that the session has yet to read.
@@ -231,7 +231,8 @@ impl LogProgress {
     /// Restores a message that a checkpoint lists as unconfirmed.
     pub(super) fn restore_unconfirmed(&mut self, position: LogPosition) {
         self.unconfirmed.insert(position);
-        self.maybe_committed.insert(position, None);
+        self.maybe_committed
+            .insert((position.packet_id, position), None);
     }
 
     pub(super) fn is_unconfirmed(&self, position: LogPosition) -> bool {
@@ -280,12 +281,21 @@ impl LogProgress {
         if position.shard == LogPosition::REPLAY_SHARD {
             return false;
         }
-        let later = self
-            .maybe_committed
-            .range(position..)
-            .map(|(later, _)| later);
-        let mut later = later.take_while(|later| later.shard != LogPosition::REPLAY_SHARD);
-        later.any(|later| later.packet_id == position.packet_id && *later != position)
+        self.listed_with(position.packet_id)
+            .any(|later| later > position && later.shard != LogPosition::REPLAY_SHARD)
+    }
+
+    /// The messages with this packet ID that the cluster may list.
+    fn listed_with(&self, packet_id: PacketId) -> impl Iterator<Item = LogPosition> {
+        let first = LogPosition {
+            shard: 0,
+            offset: Offset::new(0),
+            packet_id,
+        };
+        let listed = self.maybe_committed.range((packet_id, first)..);
+        listed
+            .map(|((_, position), _)| *position)
+            .take_while(move |position| position.packet_id == packet_id)
     }
 
     pub(super) fn mark_received(&mut self, position: LogPosition) {
@@ -297,16 +307,16 @@ impl LogProgress {
     pub(super) fn restore(&mut self, position: LogPosition) {
         self.outstanding.insert(position);
         self.mark_received(position);
-        self.maybe_committed.insert(position, None);
+        self.maybe_committed
+            .insert((position.packet_id, position), None);
     }
 
     /// Whether the cluster may still list another message with the same packet ID. If
     /// so, this message must wait: after a failover, the PUBREL for the other message would release
     /// this one.
     pub(super) fn has_id_conflict(&self, position: LogPosition) -> bool {
-        let mut committed = self.maybe_committed.keys();
-        committed
-            .any(|committed| committed.packet_id == position.packet_id && *committed != position)
+        self.listed_with(position.packet_id)
+            .any(|listed| listed != position)
     }
 
     /// Builds one cursor per shard for the checkpoint with sequence number `seq`. `end_offsets`
@@ -323,7 +333,8 @@ impl LogProgress {
         }
         let sent = self.received.iter().chain(&self.unconfirmed);
         for listed in sent.chain(self.announced.keys()) {
-            self.maybe_committed.insert(*listed, None);
+            self.maybe_committed
+                .insert((listed.packet_id, *listed), None);
         }
         cursors
     }

@@ -256,6 +256,14 @@ impl Session {
         outbound.is_some_and(|outbound| outbound.needs_announcement())
     }
 
+    /// Follows from [`Self::needs_announcement`], which can visit a thousand messages. This is cheap
+    /// enough for every input.
+    #[inline]
+    pub fn may_need_announcement(&self) -> bool {
+        let outbound = self.outbound.as_ref();
+        outbound.is_some_and(|outbound| outbound.may_need_announcement())
+    }
+
     /// Whether a QoS 2 message waits for the commit of checkpoint `seq`, which must then be
     /// proposed even if it equals the previous one.
     pub fn has_announced_in(&self, seq: u32) -> bool {

@@ -482,6 +482,13 @@ impl Outbound {
         })
     }
 
+    #[inline]
+    pub(super) fn may_need_announcement(&self) -> bool {
+        let next = self.queue.next_reliable();
+        let position = next.and_then(OutboundMessage::qos2_log_position);
+        position.is_some_and(|position| self.log_progress.needs_announcement(position))
+    }
+
     fn may_announce(&self, position: LogPosition) -> bool {
         self.is_packet_id_ready(position)
             && self.log_progress.is_below_received_limit(position)

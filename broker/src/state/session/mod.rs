@@ -301,7 +301,7 @@ pub(crate) struct Sessions {
     reserve_limits: Limits,
     /// The slot at which `next_connected` continues.
     rotation: u32,
-    /// Sessions whose next QoS 2 message waits for a checkpoint. One may be listed repeatedly.
+    /// Sessions whose next QoS 2 message may wait for a checkpoint. One may be listed repeatedly.
     due_announcements: Vec<SessionHandle>,
     /// Equals `Turn::is_fenced`.
     is_fenced: bool,
@@ -607,7 +607,7 @@ impl Sessions {
         }
         self.wide_windows
             .update(key, window_charge, session.wide_window_bytes(), principal);
-        if session.needs_announcement() {
+        if session.may_need_announcement() {
             let number = session.number();
             self.due_announcements.push(SessionHandle { key, number });
         }
@@ -636,7 +636,10 @@ impl Sessions {
     }
 
     pub(crate) fn take_due_announcements(&mut self) -> Vec<SessionHandle> {
-        std::mem::take(&mut self.due_announcements)
+        let mut due = std::mem::take(&mut self.due_announcements);
+        due.sort_unstable_by_key(|session| session.number);
+        due.dedup();
+        due
     }
 
     /// Like `drive`, but lets the session's queue grow to `RESERVE_FACTOR` times its limits.

@@ -352,6 +352,8 @@ fn withheld_ack_does_not_grow_checkpoints_without_bound() {
         client.pubcomp(packet_id_for(offset));
     }
     assert_eq!(client.deliver_from_log(waiting, 2), "queued");
+    assert!(client.session_mut().may_need_announcement());
+    assert!(!client.session_mut().needs_announcement());
 
     client.puback(packet_id_for(0));
     assert!(client.session_mut().needs_announcement());
