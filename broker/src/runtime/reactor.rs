@@ -709,7 +709,7 @@ impl Reactor {
             }
             Output::CheckpointNeeded => self
                 .checkpoints
-                .schedule_urgent(self.sessions.handle(session)),
+                .schedule_for_pubrec(session, &mut self.sessions),
             Output::ResumeDelivery => {
                 self.log_reader
                     .resume(session, &mut self.sessions, &self.shared);

@@ -111,6 +111,14 @@ impl Checkpoints {
         }
     }
 
+    /// Like [`Self::schedule_urgent`], but a large checkpoint waits for the one in flight.
+    pub(crate) fn schedule_for_pubrec(&mut self, session: SessionKey, sessions: &mut Sessions) {
+        let persistent = sessions[session].persistent.as_mut();
+        if !persistent.is_some_and(|persistent| persistent.checkpoints().defer_if_busy()) {
+            self.schedule_urgent(sessions.handle(session));
+        }
+    }
+
     pub(crate) const fn has_work(&self) -> bool {
         !self.urgent.is_empty() || self.period.is_some()
     }
@@ -247,6 +255,9 @@ impl CheckpointHandler<'_> {
         let Some(persistent) = entry.and_then(|entry| entry.persistent.as_mut()) else {
             return;
         };
+        if persistent.checkpoints().take_deferred(checkpoint_seq) {
+            self.checkpoints.schedule_urgent(session);
+        }
         if reply != Some(&Reply::Done) {
             // The session's epoch has changed, or this node has rejoined the cluster.
             persistent.checkpoints().invalidate();
@@ -316,6 +327,9 @@ pub(super) fn checkpoint(
 
 #[cfg(test)]
 mod tests {
+    use quorate_mqtt::packet_id::PacketId;
+    use quorate_mqtt::session::LogPosition;
+
     use super::*;
     use crate::runtime::fixture::Fixture;
     use crate::state::session::ReadState;
@@ -341,6 +355,49 @@ mod tests {
             handler.on_timer();
             handler.advance_period(usize::MAX);
             assert_eq!(fixture.proposed().len(), proposals);
+        }
+    }
+
+    #[test]
+    fn pubrecs_add_one_large_checkpoint_to_each_commit() {
+        for (listed, pipelined, after_commit) in [(10, 5, 0), (1_000, 1, 1)] {
+            let mut fixture = Fixture::new();
+            let mut checkpoints = Checkpoints::default();
+            let key = fixture.persistent_session("a");
+            let session = fixture.sessions.handle(key);
+            let mut offsets = (0..).map(Offset::new);
+            let mut list_message = |sessions: &mut Sessions| {
+                let offset = offsets.next().unwrap();
+                let packet_id = PacketId::FIRST;
+                let position = LogPosition {
+                    shard: 0,
+                    offset,
+                    packet_id,
+                };
+                sessions[key].session.restore_unconfirmed(position);
+            };
+            (0..listed).for_each(|_| list_message(&mut fixture.sessions));
+            let mut turn = |has_pubrec: bool| {
+                let mut handler = CheckpointHandler {
+                    turn: &mut fixture.turn,
+                    connections: &mut fixture.connections,
+                    sessions: &mut fixture.sessions,
+                    dispatched: &[Offset::new(0)],
+                    checkpoints: &mut checkpoints,
+                };
+                if has_pubrec {
+                    list_message(handler.sessions);
+                    handler
+                        .checkpoints
+                        .schedule_for_pubrec(key, handler.sessions);
+                } else {
+                    handler.on_result(session, 1, Some(&Reply::Done));
+                }
+                handler.run_urgent();
+                fixture.proposed().len()
+            };
+            assert_eq!((0..5).map(|_| turn(true)).sum::<usize>(), pipelined);
+            assert_eq!(turn(false), after_commit);
         }
     }
 

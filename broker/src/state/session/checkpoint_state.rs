@@ -4,6 +4,11 @@ use std::mem;
 
 use quorate_model::session::SessionCheckpoint;
 
+/// A checkpoint with more offsets than this takes over 2 KiB.
+const MAX_PIPELINED_OFFSETS: usize = 256;
+/// A stream's cursor is as large as this many offsets.
+const OFFSETS_PER_STREAM: usize = 4;
+
 #[derive(Debug)]
 pub(crate) struct CheckpointState {
     /// The session is on its reactor's list of sessions to checkpoint.
@@ -16,6 +21,8 @@ pub(crate) struct CheckpointState {
     keeps_up: bool,
     /// The last checkpoint that made the session a follower, until a later one has committed.
     followed_until: Option<u32>,
+    /// A PUBREL waits for a checkpoint that is to follow the result of the last.
+    is_deferred: bool,
 }
 
 /// What has become of the last checkpoint.
@@ -34,6 +41,7 @@ impl CheckpointState {
             status: Status::Committed,
             keeps_up: false,
             followed_until: None,
+            is_deferred: false,
         }
     }
 
@@ -49,6 +57,23 @@ impl CheckpointState {
     /// Returns whether the caller must add the session to its reactor's list.
     pub(crate) const fn schedule(&mut self) -> bool {
         !mem::replace(&mut self.is_scheduled, true)
+    }
+
+    /// Defers the checkpoint for a PUBREC if a large one is in flight, and returns whether it has.
+    /// Each PUBREC of four bytes could otherwise add 75 KB to the queue of commits.
+    pub(crate) fn defer_if_busy(&mut self) -> bool {
+        let cursors = self.last.cursors.iter();
+        let listed: usize = cursors
+            .map(|cursor| cursor.received.len() + cursor.unconfirmed.len())
+            .sum();
+        let offsets = listed + OFFSETS_PER_STREAM * self.last.streams.len();
+        self.is_deferred = !self.is_committed() && offsets > MAX_PIPELINED_OFFSETS;
+        self.is_deferred
+    }
+
+    /// Whether a deferred checkpoint is due, now that checkpoint `seq` has committed or failed.
+    pub(crate) const fn take_deferred(&mut self, seq: u32) -> bool {
+        seq == self.last_seq && mem::replace(&mut self.is_deferred, false)
     }
 
     /// Records that the session has been taken from its reactor's list.
