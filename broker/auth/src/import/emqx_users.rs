@@ -12,6 +12,8 @@ use crate::password::{encode_digest, encode_pbkdf2};
 
 const FIELDS: &str =
     "`user_id`, either `password` or `password_hash` and `salt`, and optionally `is_superuser`";
+/// As a `Value`, an element can take a hundred times its size.
+const MAX_JSON_USER_BYTES: usize = 64 * 1024;
 
 /// How EMQX was configured to hash passwords, which its files do not record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -249,9 +251,13 @@ fn read_json(
     let elements = elements.ok_or_else(|| fail(start, "expected a JSON array of users"))?;
     let mut rest = elements.trim_ascii_start();
     while !rest.starts_with(']') {
-        let mut stream = serde_json::Deserializer::from_str(rest).into_iter::<Value>();
+        let head = &rest.as_bytes()[..rest.len().min(MAX_JSON_USER_BYTES)];
+        let mut stream = serde_json::Deserializer::from_slice(head).into_iter::<Value>();
         let value = match stream.next() {
             Some(Ok(value)) => value,
+            Some(Err(syntax)) if syntax.is_eof() && head.len() < rest.len() => {
+                return Err(fail(rest, "a user takes more than 64 KiB"));
+            }
             Some(Err(syntax)) => {
                 let mut error = fail(rest, "invalid JSON; check the quotes, commas and braces");
                 error.line += syntax.line().saturating_sub(1);

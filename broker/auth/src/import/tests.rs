@@ -520,3 +520,9 @@ fn long_files_are_read_to_the_last_line() {
     ];
     assert_eq!(errors.map(|error| error.unwrap().line), [LINES + 1; 6]);
 }
+
+#[test]
+fn oversized_emqx_json_user_is_refused_before_it_is_built() {
+    let text = format!("[[{}0]]", r#"{"":0},"#.repeat(20_000));
+    assert_error(emqx_users(&text, None), 1, "more than 64 KiB");
+}
