@@ -166,6 +166,7 @@ function placeholder() {
  * @param {Resource<Api.RetainedPage>} retained
  */
 function summary({ rate, watched_ms: watchedMs, truncated, unreachable }, retained) {
+  const shown = retained.data?.messages.length ?? 0;
   const advice = 'Narrow the topic filter to see the others.';
   const { next, total } = retained.data ?? {};
   return [
@@ -175,8 +176,7 @@ function summary({ rate, watched_ms: watchedMs, truncated, unreachable }, retain
     ),
     unreachableNotice(unreachable),
     truncated && notice('info', 'Not all topics are listed', advice),
-    next &&
-      notice('info', `Showing ${count(MAX_PAGE_SIZE)} of ${count(total)} retained topics`, advice),
+    next && notice('info', `Showing ${count(shown)} of ${count(total)} retained topics`, advice),
     retained.error && notice('warn', 'The retained topics could not be loaded'),
   ];
 }

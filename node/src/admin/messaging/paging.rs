@@ -18,6 +18,8 @@ const HASH_SEPARATOR: char = '~';
 const HASH_BYTES: usize = 16;
 /// Each fetch may scan a whole table, and clients decide how many keys share a prefix.
 const MAX_SEARCH_FETCHES: u32 = 20;
+/// A page ends early rather than have more in its keys, which may be sent to every node.
+const MAX_PAGE_KEY_BYTES: usize = 2 << 20;
 
 pub(super) struct Page<T> {
     pub(super) rows: Vec<T>,
@@ -40,7 +42,14 @@ where
     check_plain(cursor)?;
     let from = expand(cursor, &fetch, key).await?;
     let (mut rows, total) = fetch(from, request.limit + 1).await?;
-    let next = request.truncate(&mut rows, |row| to_cursor(&key(row)));
+    let mut bytes = 0;
+    let fitting = rows.iter().take_while(|row| {
+        bytes += key(row).len();
+        bytes <= MAX_PAGE_KEY_BYTES
+    });
+    let limit = request.limit.min(fitting.count() as u32);
+    let page = PageRequest { from: None, limit };
+    let next = page.truncate(&mut rows, |row| to_cursor(&key(row)));
     Ok(Page { rows, total, next })
 }
 
@@ -106,6 +115,15 @@ mod tests {
         };
         let request = PageRequest { from, limit: 250 };
         fetch_page(&request, fetch, String::clone).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn page_of_long_keys_is_bounded_and_skips_none() {
+        let keys = Vec::from_iter((0..60).map(|n| format!("{n:03}{}", "x".repeat(60_000))));
+        let first = page_from(&keys, None).await;
+        assert!(first.rows.concat().len() <= MAX_PAGE_KEY_BYTES);
+        let second = page_from(&keys, first.next).await;
+        assert!([first.rows, second.rows].concat() == keys);
     }
 
     #[tokio::test]

@@ -63,6 +63,8 @@ pub(in crate::admin) async fn count(
                 let record = Record::decode(message.body).ok_or_else(malformed_response)?;
                 let holds = |policy: &Policy| record.hold_reason(message.topic, policy).is_some();
                 messages += u64::from(holds(holding) && !other.is_some_and(holds));
+                // One message can take thousands of rules.
+                tokio::task::yield_now().await;
             }
             next = page.next;
         }

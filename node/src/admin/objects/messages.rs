@@ -214,7 +214,9 @@ pub(super) async fn search(
         };
         for (message, pending) in listing.batch.messages().zip(&listing.pending) {
             let id = PartitionOffset::new(partition, message.offset);
-            if is_full(messages.len(), bytes) {
+            // A delayed message is checked against the ACL, which can have thousands of rules.
+            let is_late = object == ObjectId::DELAYED && Instant::now() >= deadline;
+            if is_full(messages.len(), bytes) || (is_late && !messages.is_empty()) {
                 next = id;
                 break;
             }
@@ -227,6 +229,9 @@ pub(super) async fn search(
             info.tenant = audience.tenant_name(message.topic);
             add_hold_reason(node, &message, &mut info)?;
             messages.push(info);
+            if object == ObjectId::DELAYED {
+                tokio::task::yield_now().await;
+            }
         }
         if is_full(messages.len(), bytes) || Instant::now() >= deadline {
             break;
