@@ -32,7 +32,9 @@ use super::local_node::{HandlerState, Router};
 use super::messaging::publish::delivered_topic;
 use super::objects::held_back::{self, Authors};
 use super::problems::from_rejection;
-use super::rule_info::{check_rule, parse_qos, parse_rule, rule_info, updated_rule};
+use super::rule_info::{
+    check_placeholders, check_rule, parse_qos, parse_rule, rule_info, updated_rule,
+};
 use super::scope::Scope;
 use super::users::parse_name;
 
@@ -329,7 +331,8 @@ async fn import_rules(
     .await?;
     check_size(&caller, rules.len())?;
     for rule in &rules {
-        check_rule(rule).map_err(|problem| Problem {
+        let checked = check_rule(rule).and_then(|()| check_placeholders(rule));
+        checked.map_err(|problem| Problem {
             error: format!("{}; nothing was imported", problem.error),
             ..problem
         })?;

@@ -92,6 +92,7 @@ pub(super) fn updated_rule(mut rule: Rule, request: &RuleUpdate) -> Result<Rule,
     };
     if let Some(topic) = &request.topic {
         rule.topic = RuleTopic::filter(topic).map_err(|error| invalid("topic", error))?;
+        check_placeholders(&rule)?;
     }
     rule.user = match (&request.user, request.anonymous) {
         (Some(_), true) => return Err(Problem::usage("`user` and `anonymous` exclude each other")),
@@ -124,6 +125,19 @@ pub(super) fn updated_rule(mut rule: Rule, request: &RuleUpdate) -> Result<Rule,
             .map_err(|error| invalid("group", error))?;
     }
     Ok(rule)
+}
+
+/// For the rules that a tenant's administrator can add. Each check of a rule copies the client's
+/// names for every placeholder.
+pub(super) fn check_placeholders(rule: &Rule) -> Result<(), Problem> {
+    const MAX_PLACEHOLDERS: usize = 8;
+    let topic = rule.topic.as_str().unwrap_or_default();
+    let counts = ["${username}", "${clientid}"].map(|name| topic.matches(name).count());
+    if counts.iter().sum::<usize>() > MAX_PLACEHOLDERS {
+        let error = format!("a rule's topic can have {MAX_PLACEHOLDERS} placeholders");
+        return Err(Problem::usage(error));
+    }
+    Ok(())
 }
 
 /// Fails for a rule that could never match, and names it by its topic.
@@ -163,4 +177,21 @@ fn misnamed_object(topic: &str, group: Option<&str>) -> Option<String> {
 pub(super) fn parse_qos(level: u8) -> Result<QoS, Problem> {
     let qos = QOS_LEVELS.get(usize::from(level)).copied();
     qos.ok_or_else(|| Problem::usage(format!("QoS must be 0, 1 or 2, got {level}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn topic_has_at_most_eight_placeholders() {
+        for (rest, is_valid) in [("", true), ("${clientid}", false)] {
+            let update = RuleUpdate {
+                topic: Some("${username}/${clientid}/".repeat(4) + rest),
+                ..RuleUpdate::default()
+            };
+            let rule = Rule::new(Permission::Allow, Action::All, RuleTopic::Any);
+            assert_eq!(updated_rule(rule, &update).is_ok(), is_valid);
+        }
+    }
 }
