@@ -284,6 +284,20 @@ def test_too_large_record_becomes_a_dead_letter(rig, kafka):
     rig.assert_dead_letters(sink, "(?i)large")
 
 
+def test_record_whose_size_is_underestimated_condemns_no_other(rig, kafka):
+    url = create_topic(rig, kafka, config={"max.message.bytes": "20000"})
+    sink = rig.sink(url, body="${payload}")
+    # About 6 KB as one LZ4 block, but 32 KB in the independent blocks of a Kafka batch.
+    periodic = secrets.token_bytes(2000) * 450
+    fitting = secrets.token_bytes(10_000)
+    rig.deliver(sink, periodic)
+    # `deliver` would restart the worker.
+    rig.publish(fitting)
+    sink.wait_drained()
+    assert read_values(rig, kafka) == [fitting]
+    rig.assert_dead_letters(sink, "(?i)large")
+
+
 @pytest.mark.parametrize("right", ["all", "write"])
 def test_too_large_records_do_not_reorder_or_repeat_their_neighbours(rig, kafka, pki, right):
     """A user that may only write cannot read the limit."""

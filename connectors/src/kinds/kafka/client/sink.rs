@@ -326,8 +326,9 @@ impl<'a> Request<'a> {
             Code::InvalidRecord | Code::InvalidTimestamp => {}
             Code::MessageSizeTooLarge => {
                 if let Ok(record) = self.encoder.encode(entry.delivery, &entry.topic) {
-                    let size = self.sink.compressed_size(&record);
-                    self.sink.remember_refusal(&entry.topic, code, size);
+                    // A publisher can make the estimate far smaller than what Kafka has received.
+                    self.sink
+                        .remember_refusal(&entry.topic, code, record.size());
                 }
             }
             Code::TopicAuthorizationFailed | Code::InvalidTopic => {
