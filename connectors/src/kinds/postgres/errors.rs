@@ -10,8 +10,8 @@ use crate::contract::{Fault, Outcome, SendError, Unavailable};
 /// trigger raises.
 pub(super) const ROW_CLASSES: [&str; 5] = ["22", "23", "44", "54", "P0"];
 /// These blame a row if the statement works without one. They come from the input functions of
-/// types such as `tsvector` and PostGIS's `geometry`.
-pub(super) const INPUT_CODES: [&str; 2] = ["42601", "XX000"];
+/// types such as `tsvector`, `ltree` and PostGIS's `geometry`.
+pub(super) const INPUT_CODES: [&str; 3] = ["42601", "42622", "XX000"];
 /// A missing privilege, or a row that row-level security forbids.
 pub(super) const NO_PRIVILEGE: &str = "42501";
 
@@ -95,6 +95,7 @@ mod tests {
             (SqlState::TOO_MANY_CONNECTIONS, Fault::Overloaded),
             (SqlState::QUERY_CANCELED, Fault::Stalled),
             (SqlState::CHECK_VIOLATION, Fault::Rejected),
+            (SqlState::NAME_TOO_LONG, Fault::Rejected),
             (SqlState::from_code("U0001"), Fault::Ambiguous),
         ] {
             assert_eq!(fault_of_code(code.code()), expected, "{code:?}");

@@ -107,6 +107,14 @@ def test_syntax_error_in_a_value_becomes_a_dead_letter(rig, postgres):
     rig.assert_dead_letters(sink, "42601")
 
 
+def test_too_long_ltree_label_becomes_a_dead_letter(rig, postgres):
+    postgres.query("CREATE EXTENSION IF NOT EXISTS ltree")
+    sink = table_sink(rig, postgres, "v ltree", "payload AS v")
+    rig.deliver(sink, "a" * 1001, "a.b")
+    assert read_rows(rig, postgres, "v") == [["a.b"]]
+    rig.assert_dead_letters(sink, "42622")
+
+
 def limited_user(rig, postgres, attributes=""):
     """Returns the URL of a user that owns nothing, and may use the test's table."""
     postgres.query(
