@@ -212,7 +212,7 @@ impl CoreTables {
 
     /// `None` for an orphan.
     pub(super) fn owner(&self, id: &ClientId) -> Option<Owner> {
-        let owner = self.client_table().get(id).owner;
+        let owner = self.client_table().owner(id);
         owner.filter(|owner| !self.has_ended(owner))
     }
 

@@ -206,13 +206,10 @@ pub(crate) fn check_pattern(pattern: &str) -> Result<(), TopicFilterError> {
     // Works on bytes for speed: every node validates every filter in every Raft entry. This is
     // correct for UTF-8, where multi-byte characters contain no ASCII bytes.
     let bytes = pattern.as_bytes();
-    for (at, byte) in bytes.iter().enumerate() {
-        if !matches!(byte, b'+' | b'#') {
-            continue;
-        }
+    for at in memchr::memchr2_iter(b'+', b'#', bytes) {
         let begins_level = at == 0 || bytes[at - 1] == b'/';
         let next = bytes.get(at + 1);
-        match (byte, begins_level, next) {
+        match (bytes[at], begins_level, next) {
             (_, true, None) | (b'+', true, Some(b'/')) => {}
             (b'+', ..) => return Err(TopicFilterError::PartialPlus { at }),
             (_, true, Some(b'/')) => return Err(TopicFilterError::HashNotLast { at }),

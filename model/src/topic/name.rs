@@ -42,9 +42,12 @@ fn check_stored(topic: &str) -> Result<(), TopicNameError> {
         return Err(TopicNameError::Empty);
     }
     text::check_stored(topic)?;
-    let wildcard = topic.char_indices().find(|(_, c)| matches!(c, '+' | '#'));
-    match wildcard {
-        Some((at, wildcard)) => Err(TopicNameError::Wildcard { wildcard, at }),
+    let bytes = topic.as_bytes();
+    match memchr::memchr2(b'+', b'#', bytes) {
+        Some(at) => Err(TopicNameError::Wildcard {
+            wildcard: bytes[at].into(),
+            at,
+        }),
         None => Ok(()),
     }
 }

@@ -99,6 +99,13 @@ pub(in crate::state) fn decode_filter(text: &[u8]) -> Option<TopicFilter> {
     TopicFilter::stored(str::from_utf8(text).ok()?).ok()
 }
 
+/// Does not read the rest of the main row. Its session can have hundreds of KB.
+pub(super) fn decode_owner(id: &ClientId, value: &[u8]) -> Option<Option<Owner>> {
+    let input = &mut Reader::new(value);
+    let summary = ClientSummary::read(id.as_str().as_bytes(), input)?;
+    input.optional(summary.owner.is_some(), |input| read_owner(input, summary))
+}
+
 impl Client {
     pub(in crate::state) const fn without_row(id: ClientId) -> Self {
         Self {

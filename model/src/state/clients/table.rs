@@ -10,6 +10,7 @@ use crate::ids::{Digest, Origin, Revision, TenantId, Timestamp};
 use crate::packed::encoding::{Reader, Writer, well_formed};
 use crate::packed::{PackedTable, TablePage};
 use crate::session::client_id::ClientId;
+use crate::session::owner::Owner;
 use crate::session::will::StoredWill;
 use crate::session::{PersistentSubscription, is_logged};
 use crate::tenant::NameRange;
@@ -168,6 +169,11 @@ impl ClientTable {
             Some(value) => well_formed(Client::decode(id.clone(), value)),
             None => Client::without_row(id.clone()),
         }
+    }
+
+    pub(in crate::state) fn owner(&self, id: &ClientId) -> Option<Owner> {
+        let value = self.rows.map().get(&rows::main_key(id))?;
+        well_formed(rows::decode_owner(id, value))
     }
 
     pub(in crate::state) fn will(&self, id: &ClientId) -> Option<StoredWill> {
