@@ -1,6 +1,7 @@
 //! The CSV and JSON files of EMQX's built-in authentication database.
 
 use std::collections::BTreeSet;
+use std::io::Read;
 
 use csv::{Position, ReaderBuilder, StringRecord, Trim};
 use data_encoding::HEXLOWER_PERMISSIVE;
@@ -14,6 +15,8 @@ const FIELDS: &str =
     "`user_id`, either `password` or `password_hash` and `salt`, and optionally `is_superuser`";
 /// As a `Value`, an element can take a hundred times its size.
 const MAX_JSON_USER_BYTES: usize = 64 * 1024;
+/// The reader needs eight bytes for each field of a record, even an empty one.
+const MAX_CSV_RECORD_BYTES: u64 = 1 << 20;
 
 /// How EMQX was configured to hash passwords, which its files do not record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -193,10 +196,19 @@ fn read_csv(
         .has_headers(false)
         .flexible(true)
         .trim(Trim::All)
-        .from_reader(text.as_bytes());
+        .from_reader(text.as_bytes().take(0));
     let mut header: Option<StringRecord> = None;
-    for row in reader.records() {
-        let row = row.map_err(|error| fail(error.position(), "invalid CSV".to_owned()))?;
+    let mut row = StringRecord::new();
+    loop {
+        reader.get_mut().set_limit(MAX_CSV_RECORD_BYTES);
+        let read = reader.read_record(&mut row);
+        if reader.get_ref().limit() == 0 {
+            let message = "the line is too long, or a quote is not closed";
+            return Err(fail(row.position(), message.to_owned()));
+        }
+        if !read.map_err(|error| fail(error.position(), "invalid CSV".to_owned()))? {
+            return Ok(());
+        }
         if row.iter().all(str::is_empty) {
             continue;
         }
@@ -206,7 +218,6 @@ fn read_csv(
         };
         result.map_err(|message| fail(row.position(), message))?;
     }
-    Ok(())
 }
 
 fn check_header(header: &StringRecord) -> Result<(), String> {

@@ -526,3 +526,9 @@ fn oversized_emqx_json_user_is_refused_before_it_is_built() {
     let text = format!("[[{}0]]", r#"{"":0},"#.repeat(20_000));
     assert_error(emqx_users(&text, None), 1, "more than 64 KiB");
 }
+
+#[test]
+fn oversized_emqx_csv_record_is_refused_before_it_is_built() {
+    let text = format!("user_id,password\na,b\n{}", ",".repeat(1_100_000));
+    assert_error(emqx_users(&text, None), 3, "too long");
+}
