@@ -175,9 +175,16 @@ impl Rule {
             && (action == Action::Subscribe || self.retain.is_none() || self.retain == other.retain)
     }
 
-    pub(crate) fn has_regex(&self) -> bool {
+    pub fn has_regex(&self) -> bool {
         let mut matchers = [&self.user, &self.client].into_iter();
         matchers.any(|matcher| matches!(matcher, NameMatcher::Regex(_)))
+    }
+
+    /// Whether each regular expression compiles to at most `max_bytes`.
+    pub fn regexes_fit(&self, max_bytes: usize) -> bool {
+        [&self.user, &self.client].into_iter().all(|matcher| {
+            !matches!(matcher, NameMatcher::Regex(_)) || compile(matcher.text(), max_bytes).is_ok()
+        })
     }
 
     /// Whether the rule can apply to a message for a subscription that is not shared.
@@ -258,7 +265,8 @@ impl NameMatcher {
 
     fn regex_with_groups(pattern: &str, max_groups: usize) -> Result<Self, RuleError> {
         check_name(pattern)?;
-        let regex = compile(pattern).map_err(|error| RuleError::Regex(error.to_string()))?;
+        let regex = compile(pattern, MAX_REGEX_BYTES);
+        let regex = regex.map_err(|error| RuleError::Regex(error.to_string()))?;
         if regex.captures_len() - 1 > max_groups {
             let error = format!("more than {max_groups} capture groups; use `(?:...)`");
             return Err(RuleError::Regex(error));
@@ -307,15 +315,14 @@ const fn check_name(name: &str) -> Result<(), RuleError> {
     }
 }
 
-fn compile(pattern: &str) -> Result<Regex, regex_lite::Error> {
-    RegexBuilder::new(pattern)
-        .size_limit(MAX_REGEX_BYTES)
-        .build()
+fn compile(pattern: &str, max_bytes: usize) -> Result<Regex, regex_lite::Error> {
+    RegexBuilder::new(pattern).size_limit(max_bytes).build()
 }
 
 impl NameRegex {
     fn is_match(&self, name: &str) -> bool {
-        let regex = self.compiled.get_or_init(|| compile(&self.pattern).ok());
+        let build = || compile(&self.pattern, MAX_REGEX_BYTES).ok();
+        let regex = self.compiled.get_or_init(build);
         regex.as_ref().is_some_and(|regex| regex.is_match(name))
     }
 }

@@ -33,7 +33,7 @@ use super::messaging::publish::delivered_topic;
 use super::objects::held_back::{self, Authors};
 use super::problems::from_rejection;
 use super::rule_info::{
-    check_placeholders, check_rule, parse_qos, parse_rule, rule_info, updated_rule,
+    check_placeholders, check_regexes, check_rule, parse_qos, parse_rule, rule_info, updated_rule,
 };
 use super::scope::Scope;
 use super::users::parse_name;
@@ -342,6 +342,13 @@ async fn import_rules(
     let first_rule = !policy.settings_of(tenant).denies_by_default;
     let before = policy.clone();
     let (edits, removed) = blocking(move || {
+        if !tenant.is_default() {
+            // Replacing spares the rules for a group.
+            let stored = policy.rules_of(tenant).map(|stored| &stored.rule);
+            let kept = stored.filter(|rule| !options.replace || rule.group.is_some());
+            let kept = kept.filter(|rule| rule.has_regex()).count();
+            check_regexes(&rules, kept).map_err(invalid_file)?;
+        }
         let mut edits = if options.replace {
             policy.edits_to_remove_api_rules(tenant)
         } else {

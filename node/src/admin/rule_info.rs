@@ -140,6 +140,25 @@ pub(super) fn check_placeholders(rule: &Rule) -> Result<(), Problem> {
     Ok(())
 }
 
+/// For an import into a tenant that keeps `kept` rules with a regular expression. Nothing else adds
+/// one. A node keeps each that it has used, and up to 17 times its size for each thread.
+pub(super) fn check_regexes(added: &[Rule], kept: usize) -> Result<(), String> {
+    const MAX_RULES: usize = 64;
+    const MAX_BYTES: usize = 16 * 1024;
+    let count = added.iter().filter(|rule| rule.has_regex()).count();
+    if count > 0 && kept + count > MAX_RULES {
+        return Err(format!(
+            "a tenant can have {MAX_RULES} rules with a regular expression"
+        ));
+    }
+    match added.iter().find(|rule| !rule.regexes_fit(MAX_BYTES)) {
+        Some(Rule { topic, .. }) => Err(format!(
+            "a regular expression in the rule for `{topic}` is too large"
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Fails for a rule that could never match, and names it by its topic.
 pub(crate) fn check_rule(rule: &Rule) -> Result<(), Problem> {
     check_effective(rule.topic.as_str(), rule.group.as_deref()).map_err(|problem| Problem {
@@ -182,6 +201,18 @@ pub(super) fn parse_qos(level: u8) -> Result<QoS, Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tenant_imports_few_and_small_regular_expressions() {
+        let rule = |pattern| Rule {
+            client: NameMatcher::regex(pattern).unwrap(),
+            ..Rule::new(Permission::Allow, Action::All, RuleTopic::Any)
+        };
+        assert!(check_regexes(&[rule("^meter-[0-9a-f]{1,64}$")], 63).is_ok());
+        assert!(check_regexes(&[rule("^meter")], 64).is_err());
+        assert!(check_regexes(&[rule("a{1000}")], 0).is_err());
+        assert!(check_regexes(&[], 100).is_ok());
+    }
 
     #[test]
     fn topic_has_at_most_eight_placeholders() {
