@@ -115,12 +115,17 @@ def peak_memory(node):
     return int(re.search(r"VmHWM:\s*(\d+)", status)[1]) * 1024
 
 
-def batch_sizes(rig, kafka, suffix):
+def read_batches(rig, kafka, suffix=""):
+    """Yields each batch without its offset and size."""
     [segment] = kafka.directory.glob(f"data/{rig.name}{suffix}-0/*.log")
     with segment.open("rb") as batches:
         while header := batches.read(12):
             _offset, size = struct.unpack(">qi", header)
-            yield len(batches.read(size))
+            yield batches.read(size)
+
+
+def producer_id(batch):
+    return struct.unpack_from(">q", batch, 31)[0]
 
 
 def legacy_message(magic, offset, value, codec="none"):
@@ -298,6 +303,18 @@ def test_record_whose_size_is_underestimated_condemns_no_other(rig, kafka):
     rig.assert_dead_letters(sink, "(?i)large")
 
 
+def test_repeated_large_record_that_compresses_is_not_sent_again(rig, kafka, pki):
+    """Each one that Kafka rejects replaces the producer, which delays all publishers."""
+    allow_only(kafka, "topic", rig.name, "write")
+    create_topic(rig, kafka, config={"max.message.bytes": "20000"})
+    sink = rig.sink(f"{login(kafka)}/{rig.name}", tls_ca=pki.ca, body="${payload}")
+    large = secrets.token_bytes(30_000) + bytes(30_000)
+    rig.deliver(sink, *(value for small in numbered(50) for value in (large, small)))
+    assert read_values(rig, kafka) == numbered(50)
+    assert sink.run("show")["stats"]["dead_letters"] == 50
+    assert len(set(map(producer_id, read_batches(rig, kafka)))) < 25
+
+
 @pytest.mark.parametrize("right", ["all", "write"])
 def test_too_large_records_do_not_reorder_or_repeat_their_neighbours(rig, kafka, pki, right):
     """A user that may only write cannot read the limit."""
@@ -328,7 +345,7 @@ def test_small_topic_does_not_shrink_the_batches_of_others(rig, kafka, pki, righ
     sink.wait_drained()
     assert read_values(rig, kafka, "-small") == numbered(200) * 2
     assert read_values(rig, kafka, "-large") == numbered(200)
-    assert max(batch_sizes(rig, kafka, "-large")) > 4000
+    assert max(map(len, read_batches(rig, kafka, "-large"))) > 4000
 
 
 def test_invalid_records_do_not_reorder_or_repeat_their_neighbours(rig, kafka):

@@ -6,6 +6,7 @@
 //! while it has a record without a report, even if the worker has given up on that request.
 
 use std::borrow::Cow;
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +36,8 @@ const LIMITS: Limits = Limits {
     timeout_fault: Fault::Unavailable,
 };
 const REFUSAL_MEMORY: Duration = Duration::from_secs(10);
+/// For each topic.
+const MAX_REFUSALS: usize = 256;
 const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(100);
 
 /// A message's offset, and the index of one of its outputs.
@@ -50,17 +53,33 @@ struct KafkaSink<'a> {
     /// so the oldest entries go when there are more than a producer can hold.
     unclaimed: Mutex<BTreeMap<Position, oneshot::Receiver<Report>>>,
     /// By topic, of those that exist.
-    refusals: Mutex<HashMap<String, Refusal>>,
+    refusals: Mutex<HashMap<String, Vec<Refusal>>>,
 }
 
 /// A recent rejection that also applies to other records. Sending those would fail the producer
 /// again, and so delay all publishers.
-#[derive(Clone, Copy)]
 struct Refusal {
     code: Code,
-    /// The least compressed size to which it applies.
+    /// Those of the rejected record. The sizes are zero if the topic takes no record at all.
+    publisher: u64,
     size: usize,
+    compressed_size: usize,
     expires: Instant,
+}
+
+impl Refusal {
+    fn applies(&self, publisher: u64, size: usize, compressed_size: impl Fn() -> usize) -> bool {
+        // A publisher can make the estimate far smaller than what Kafka has received, so it counts
+        // only against that publisher.
+        let least_compressed_size = if publisher == self.publisher {
+            self.compressed_size
+        } else {
+            self.size
+        };
+        Instant::now() < self.expires
+            && size >= self.size
+            && compressed_size() >= least_compressed_size
+    }
 }
 
 struct Request<'a> {
@@ -169,20 +188,22 @@ impl KafkaSink<'_> {
         compressed.map_or(bytes.len(), |compressed| compressed.len().min(bytes.len()))
     }
 
-    fn refusal(&self, topic: &str) -> Option<Refusal> {
-        let refusal = *self.refusals.lock().get(topic)?;
-        (Instant::now() < refusal.expires).then_some(refusal)
-    }
-
-    fn remember_refusal(&self, topic: &str, code: Code, size: usize) {
-        if self.refusal(topic).is_none_or(|known| size < known.size) {
-            let expires = Instant::now() + REFUSAL_MEMORY;
-            let refusal = Refusal {
-                code,
-                size,
-                expires,
-            };
-            self.refusals.lock().insert(topic.to_owned(), refusal);
+    /// `oversized` is the record, if Kafka has rejected it for its size.
+    fn remember_refusal(&self, entry: &Entry<'_>, code: Code, oversized: Option<&Record>) {
+        let now = Instant::now();
+        let new = Refusal {
+            code,
+            publisher: entry.delivery.message.publisher(),
+            size: oversized.map_or(0, Record::size),
+            compressed_size: oversized.map_or(0, |record| self.compressed_size(record)),
+            expires: now + REFUSAL_MEMORY,
+        };
+        let mut refusals = self.refusals.lock();
+        let known = refusals.entry(entry.topic.to_string()).or_default();
+        known.retain(|refusal| now < refusal.expires);
+        let covers = |old: &Refusal| old.applies(new.publisher, new.size, || new.compressed_size);
+        if known.len() < MAX_REFUSALS && !known.iter().any(covers) {
+            known.push(new);
         }
     }
 }
@@ -266,16 +287,29 @@ impl<'a> Request<'a> {
     /// Rejects a record that Kafka is known to reject.
     fn encode(&self, entry: &Entry<'_>, max_bytes: Option<usize>) -> Result<Record, Outcome> {
         let record = self.encoder.encode(entry.delivery, &entry.topic)?;
-        let reaches = |size| record.size() >= size && self.sink.compressed_size(&record) >= size;
-        if max_bytes.is_some_and(reaches) {
-            return Err(Outcome::Rejected(rejection(Code::MessageSizeTooLarge)));
+        match self.known_rejection(entry, &record, max_bytes) {
+            Some(code) => Err(Outcome::Rejected(rejection(code))),
+            None => Ok(record),
         }
-        if let Some(refusal) = self.sink.refusal(&entry.topic)
-            && reaches(refusal.size)
-        {
-            return Err(Outcome::Rejected(rejection(refusal.code)));
+    }
+
+    fn known_rejection(
+        &self,
+        entry: &Entry<'_>,
+        record: &Record,
+        max_bytes: Option<usize>,
+    ) -> Option<Code> {
+        let size = record.size();
+        let compressed_size = LazyCell::new(|| self.sink.compressed_size(record));
+        if max_bytes.is_some_and(|max| size >= max && *compressed_size >= max) {
+            return Some(Code::MessageSizeTooLarge);
         }
-        Ok(record)
+        let publisher = entry.delivery.message.publisher();
+        let refusals = self.sink.refusals.lock();
+        let mut known = refusals.get(&*entry.topic)?.iter();
+        let refusal =
+            known.find(|refusal| refusal.applies(publisher, size, || *compressed_size))?;
+        Some(refusal.code)
     }
 
     async fn await_reports(&mut self, producer: &Producer) -> Result<(), SendError> {
@@ -326,14 +360,12 @@ impl<'a> Request<'a> {
             Code::InvalidRecord | Code::InvalidTimestamp => {}
             Code::MessageSizeTooLarge => {
                 if let Ok(record) = self.encoder.encode(entry.delivery, &entry.topic) {
-                    // A publisher can make the estimate far smaller than what Kafka has received.
-                    self.sink
-                        .remember_refusal(&entry.topic, code, record.size());
+                    self.sink.remember_refusal(entry, code, Some(&record));
                 }
             }
             Code::TopicAuthorizationFailed | Code::InvalidTopic => {
                 self.on_unusable_topic(entry, rejection(code))?;
-                self.sink.remember_refusal(&entry.topic, code, 0);
+                self.sink.remember_refusal(entry, code, None);
                 return Ok(());
             }
             Code::QueueFull => {
