@@ -542,8 +542,8 @@ impl Reactor {
     }
 
     /// Handles the input that a connection has left for the next turn, and runs `then`, without
-    /// yielding unless this turn has become very long. The connection is about to end, and that
-    /// input may include a DISCONNECT.
+    /// yielding unless such input has made this turn very long. The connection is about to end, and
+    /// that input may include a DISCONNECT.
     fn finish_input(&mut self, key: ConnectionKey, then: impl FnOnce(&mut Self)) {
         let outer = self.turn.replace_is_last_input(true);
         self.resume(key, PauseReason::Yielded);
@@ -2444,6 +2444,14 @@ mod tests {
         }
         assert_eq!(handled_at_once, 8);
         turn.start();
+        turn.replace_is_last_input(true);
+        assert!(!turn.may_yield());
+    }
+
+    #[test]
+    fn other_work_does_not_use_up_the_limit_of_last_inputs() {
+        let mut turn = Fixture::new().turn;
+        turn.add_work(1 << 24);
         turn.replace_is_last_input(true);
         assert!(!turn.may_yield());
     }

@@ -26,8 +26,8 @@ const RETRY_DELAY_MS: u64 = 200;
 const WORK_BUDGET: usize = 128 * 1024;
 /// The work that each connection may still cause once the budget is spent.
 const WORK_ALLOWANCE: usize = 256;
-/// The work of a turn up to which a connection's last input is handled in one go. A limit for each
-/// input would be multiplied by the takeovers that one client can cause in a turn.
+/// The work up to which the last inputs of a turn are handled in one go. A limit for each input
+/// would be multiplied by the takeovers that one client can cause in a turn.
 const LAST_INPUT_WORK: usize = 8 * WORK_BUDGET;
 /// The work of adding or removing one subscription.
 pub(crate) const FILTER_WORK: usize = 32;
@@ -60,6 +60,8 @@ pub(crate) struct Turn {
     proposals: Arc<Proposals>,
     proposed_cost: usize,
     work: usize,
+    /// The part of `work` that last inputs have caused.
+    last_input_work: usize,
     /// The least patience among the publishes of this turn. `None` before the first.
     forward_patience: Option<Patience>,
     counters: LocalCounters,
@@ -85,6 +87,7 @@ impl Turn {
             proposals,
             proposed_cost: 0,
             work: 0,
+            last_input_work: 0,
             forward_patience: None,
             counters: LocalCounters::default(),
         }
@@ -131,7 +134,7 @@ impl Turn {
     /// Whether a connection may be paused in favour of others. False while one that is about to end
     /// handles its last input, up to [`LAST_INPUT_WORK`].
     pub(crate) const fn may_yield(&self) -> bool {
-        !self.is_last_input || self.work >= LAST_INPUT_WORK
+        !self.is_last_input || self.last_input_work >= LAST_INPUT_WORK
     }
 
     /// Returns the previous value, for the caller to restore.
@@ -275,6 +278,7 @@ impl Turn {
 
     pub(crate) const fn start(&mut self) {
         self.work = 0;
+        self.last_input_work = 0;
         self.forward_patience = None;
     }
 
@@ -293,6 +297,9 @@ impl Turn {
 
     pub(crate) const fn add_work(&mut self, work: usize) {
         self.work += work;
+        if self.is_last_input {
+            self.last_input_work += work;
+        }
     }
 
     /// Leaves only the allowance of each connection.
