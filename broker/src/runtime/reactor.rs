@@ -55,7 +55,7 @@ use crate::internode::proposals::{
 use crate::messaging::delivery::{self, DeliveryHandler, LocalDelivery};
 use crate::messaging::forwarding::{ForwardHandler, Forwarder};
 use crate::messaging::objects::{
-    ObjectHandler, ObjectSubscribers, QueueHandler, Queues, StreamHandler, Streams,
+    Congested, ObjectHandler, ObjectSubscribers, QueueHandler, Queues, StreamHandler, Streams,
 };
 use crate::messaging::persistent::{
     AddressedMessage, Appender, CheckpointHandler, Checkpoints, GroupConsumers, GroupHandler,
@@ -1224,6 +1224,10 @@ impl Reactor {
                 self.delivery
                     .dispatches()
                     .refresh_congestion(&self.shared.mailboxes);
+                // They go first, because a client that floods fills the mailbox again at once.
+                if self.queues.due().resume(Congested::Mailbox) {
+                    self.publish_due();
+                }
                 self.unpause(PauseReason::NodeFull);
             }
             ReactorEvent::BackpressureChanged => self.turn.emit(Effect::ResumePublishers),
@@ -1768,12 +1772,14 @@ impl Reactor {
             let broadcasts = self.delivery.broadcasts().len();
             self.publish_handler().publish_delayed(due);
             self.settle();
-            // Messages with few recipients go on, so that no client's flood can slow them down.
-            let fills_mailbox =
-                self.turn.is_over_allowance(work) && self.delivery.dispatches().is_congested();
+            // Only a message with many recipients pauses them, because a client's flood can cause
+            // the same congestion.
+            let is_large = self.turn.is_over_allowance(work);
             let waiting = self.delivery.broadcasts();
-            if fills_mailbox || waiting.len() > broadcasts && waiting.is_congested() {
-                self.queues.due().pause();
+            if waiting.len() > broadcasts && waiting.is_congested() {
+                self.queues.due().pause(Congested::Broadcasts);
+            } else if is_large && self.delivery.dispatches().is_congested() {
+                self.queues.due().pause(Congested::Mailbox);
             }
         }
     }
@@ -2420,13 +2426,24 @@ mod tests {
         for (waited_ms, is_published) in [(64, true), (1_000, false)] {
             let mut reactor = reactor_with_subscribers(0);
             let ledger = add_due_messages(&mut reactor, 1);
-            reactor.queues.due().pause();
+            reactor.queues.due().pause(Congested::Broadcasts);
             reactor.publish_due();
             assert!(!ledger.has_outcomes() && !reactor.queues.has_work());
             let now = reactor.turn.now().plus_millis(waited_ms);
             reactor.queues.due().review(now);
             reactor.publish_due();
             assert_eq!(ledger.take_outcomes()[0].is_acked, is_published);
+        }
+    }
+
+    #[test]
+    fn due_messages_that_wait_for_a_mailbox_resume_when_it_has_room() {
+        for (cause, resumes) in [(Congested::Mailbox, true), (Congested::Broadcasts, false)] {
+            let mut reactor = reactor_with_subscribers(0);
+            let ledger = add_due_messages(&mut reactor, 1);
+            reactor.queues.due().pause(cause);
+            reactor.on_mailbox_event(ReactorEvent::CapacityAvailable);
+            assert_eq!(ledger.has_outcomes(), resumes);
         }
     }
 

@@ -23,7 +23,7 @@ use std::num::NonZeroU32;
 
 pub(crate) use access::{Denial, Resolved, resolve};
 use outlet::{Outlet, OutletId};
-pub(crate) use queues::{DueMessage, QueueHandler, Queues};
+pub(crate) use queues::{Congested, DueMessage, QueueHandler, Queues};
 use quorate_model::ids::{Digest, ObjectId};
 use quorate_model::message_log::objects::StreamPosition;
 use quorate_model::session::event::DisconnectCause;

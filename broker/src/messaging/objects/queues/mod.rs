@@ -14,8 +14,8 @@ use std::sync::{Arc, Weak};
 
 use consumers::{Consumers, Partitions};
 use deliveries::{Deliveries, Ended};
-pub(crate) use due::DueMessage;
 use due::DueMessages;
+pub(crate) use due::{Congested, DueMessage};
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{ObjectId, Offset, Revision};
 use quorate_model::message_log::objects::Failure;
