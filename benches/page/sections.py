@@ -21,6 +21,8 @@ class Load(NamedTuple):
 
 
 IDLE_SECONDS = 15
+# A node returns freed memory every 5 s. What its start has freed would offset what clients take.
+WAIT_SECONDS = 8
 
 CPU = Metric("CPU per message", "broker_cpu_s_per_million", "µs")
 ELAPSED = Metric("Time per message", "us_per_delivery", "µs")
@@ -53,11 +55,16 @@ FLEET = [
 IDLE = [
     Load(
         "Idle",
-        f"idle --connections 1 --hold {IDLE_SECONDS}",
+        f"idle --connections 1 --hold {IDLE_SECONDS} --wait {WAIT_SECONDS}",
         [IDLE_CPU, IDLE_MEMORY],
         headlines=[IDLE_CPU, IDLE_MEMORY],
     ),
-    Load("15,000 idle subscribers", "idle --subscribe --hold 0", [CLIENT_MEMORY], [CLIENT_MEMORY]),
+    Load(
+        "15,000 idle subscribers",
+        f"idle --subscribe --hold 0 --wait {WAIT_SECONDS}",
+        [CLIENT_MEMORY],
+        headlines=[CLIENT_MEMORY],
+    ),
 ]
 SATURATION = [
     Load("Saturated fan-in, QoS 0", "fan-in --qos 0", [CPU], [CPU]),

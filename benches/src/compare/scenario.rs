@@ -28,7 +28,7 @@ pub(super) const DEFAULT_SCENARIOS: &[&str] = &[
     "latency",
     "connect",
     "subscribe",
-    "idle --hold 0",
+    "idle --hold 0 --wait 8",
     "pairs --qos 1 --pairs 4 --inflight 2 --payload 524288",
     "pairs --qos 1 --pairs 10 --payload 65536 --persistent",
     "fan-in --qos 2 --subscribers 1 --persistent",

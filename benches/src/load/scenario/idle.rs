@@ -1,6 +1,7 @@
 //! The `idle` scenario: measures the broker's memory and CPU usage while it holds many connections
 //! that exchange no messages.
 
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -31,6 +32,9 @@ pub struct Idle {
     /// Time to hold the connections while measuring the broker's CPU usage
     #[arg(long, default_value_t = 5.0, value_name = "SECONDS")]
     pub hold: f64,
+    /// Time before the first connection, for a new broker to release the memory of its start
+    #[arg(long, default_value_t = 0, value_name = "SECONDS")]
+    pub wait: u16,
     /// Keep-alive interval, or 0 to disable it; clients send PINGREQ twice per interval
     #[arg(long, default_value_t = LONG_KEEP_ALIVE_S, value_name = "SECONDS")]
     pub keep_alive: u16,
@@ -52,6 +56,7 @@ impl Idle {
         let mut group = ClientGroup::new(target, "idle", self.connections, options);
         group.connect_rate = self.rate;
 
+        thread::sleep(Duration::from_secs(self.wait.into()));
         let meter = target.start_meter()?;
         group.connect_all(&mut pool, target.concurrent)?;
         if self.subscribe {

@@ -105,6 +105,7 @@ impl OpenSuite {
             connections,
             rate: Some(rate as u32),
             subscribe: false,
+            wait: 0,
             hold: (self.seconds - connections as f64 / rate).max(0.0),
             keep_alive: KEEP_ALIVE_S,
         }
