@@ -62,8 +62,10 @@ need_kafka_build_tools() {
     pkg-config --exists openssl || install_packages libssl-dev
 }
 
+# Debian's Python, Node.js, Java, Maven and Go are too old, so the scripts do not install them.
 need_python() {
-    python3 -c 'import ensurepip, venv' || install_packages python3-venv
+    python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 15))' ||
+        fail "install Python 3.15 or later, with venv, as python3"
 }
 
 # install_venv DIR REQUIREMENTS: creates a Python environment with pinned packages.
@@ -75,10 +77,10 @@ install_venv() {
 
 # install_node_modules DIR SOURCE: installs the locked dependencies of the npm package in SOURCE.
 install_node_modules() {
-    need node:nodejs npm:npm
+    command -v npm >/dev/null || fail "install Node.js 26 or later"
     mkdir -p "$1"
     cp "$2"/package{,-lock}.json "$1"
-    npm ci --prefix "$1" --ignore-scripts --prefer-offline --no-audit --no-fund
+    npm ci --prefix "$1" --engine-strict --ignore-scripts --prefer-offline --no-audit --no-fund
 }
 
 # Builds the tests and the debug binaries. Test commands always use --workspace: selecting

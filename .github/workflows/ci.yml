@@ -44,7 +44,7 @@ jobs:
     timeout-minutes: 90
     # The scripts install Debian packages, and create namespaces, mounts and containers as root.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged --shm-size 2g
     env:
       # Build in the checkout, where the cache action looks.
@@ -55,14 +55,7 @@ jobs:
           persist-credentials: false
           # The upgrade test builds an earlier commit.
           fetch-depth: 0
-      - uses: actions/setup-node@v5
-        with:
-          node-version: 20
-      - uses: mamba-org/setup-micromamba@v2
-        if: matrix.command != 'run'
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
+      - uses: ./.github/actions/toolchains
       - name: Prepare the container
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"

@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 90
     # The binary needs a glibc as recent as this image's. buildah and runc need the privileges.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged
     env:
       DEBEMAIL: ${{ vars.DEBEMAIL }}
@@ -52,7 +52,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged --shm-size 2g
     env:
       CI_CACHE: ""
@@ -61,6 +61,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: ./.github/actions/toolchains
       - uses: actions/download-artifact@v4
         with:
           name: release-amd64

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 const TENANTS: u64 = 100;
 const SITES_PER_TENANT: u64 = 100;

@@ -257,6 +257,8 @@ fn append_mark(trail: &mut String, mark: Mark) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const SOURCE: Author<'_> = Author {
@@ -364,9 +366,6 @@ mod tests {
         for sink in [&there, &back, &there] {
             marks = send(sink, &marks, DEVICE).unwrap();
         }
-        assert!(matches!(
-            send(&back, &marks, DEVICE),
-            Err(Outcome::Invalid(_))
-        ));
+        assert_matches!(send(&back, &marks, DEVICE), Err(Outcome::Invalid(_)));
     }
 }

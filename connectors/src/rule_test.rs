@@ -140,6 +140,8 @@ fn sample_event(sample: Sample<'_>) -> Option<(String, Vec<u8>)> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn outcome(sql: &str, topic: &str, payload: &[u8]) -> RuleOutcome {
@@ -177,7 +179,7 @@ mod tests {
             RuleOutcome::Output(r#"{"tenant":"acme"}"#.into())
         );
         let all = outcome(r#"SELECT * FROM "t""#, "t", b"");
-        assert!(matches!(all, RuleOutcome::Output(json) if !json.contains("tenant")));
+        assert_matches!(all, RuleOutcome::Output(json) if !json.contains("tenant"));
     }
 
     #[test]

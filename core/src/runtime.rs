@@ -5,7 +5,6 @@
 //! a trait object rather than a type parameter so that this crate and openraft are compiled once,
 //! not once per dependent crate.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::sync::OnceLock;
 use std::task::{Context, Poll};
@@ -135,17 +134,17 @@ impl AsyncRuntime for RaftRuntime {
 pub struct RaftRng;
 
 impl rand::TryRng for RaftRng {
-    type Error = Infallible;
+    type Error = !;
 
-    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+    fn try_next_u32(&mut self) -> Result<u32, !> {
         Ok((random_u64() >> 32) as u32)
     }
 
-    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+    fn try_next_u64(&mut self) -> Result<u64, !> {
         Ok(random_u64())
     }
 
-    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), !> {
         bytes.fill_with(|| random_u64() as u8);
         Ok(())
     }

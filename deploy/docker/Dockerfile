@@ -3,7 +3,7 @@
 # Run from the repository root:
 #   docker build -f deploy/docker/Dockerfile -t quorate .
 
-FROM rust:1-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 # Link statically so that the image needs no C library. Use glibc rather than musl, because its

@@ -122,11 +122,7 @@ impl Person {
         if name.is_empty() {
             name.push_str(subject);
         }
-        let mut end = name.len().min(MAX_API_KEY_NAME_BYTES);
-        while !name.is_char_boundary(end) {
-            end -= 1;
-        }
-        name.truncate(end);
+        name.truncate(name.floor_char_boundary(MAX_API_KEY_NAME_BYTES));
         Some(Self { id, name })
     }
 

@@ -262,6 +262,8 @@ fn kind_name(kind: &[u8; 4]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const TEST: Format = Format::new(*b"TEST", 2);
@@ -302,18 +304,18 @@ mod tests {
         let older = encode(Format::new(*b"TEST", 1), &7_u32);
         let other = encode(Format::new([0, 1, 2, 3], 2), &7_u32);
         let decode_error = |bytes: &[u8]| decode::<u32>(TEST, bytes).unwrap_err();
-        assert!(matches!(
+        assert_matches!(
             decode_error(&newer),
             FrameError::NewerVersion {
                 found: 3,
                 supported: 2,
                 ..
             }
-        ));
-        assert!(matches!(
+        );
+        assert_matches!(
             decode_error(&older),
             FrameError::OlderVersion { found: 1, .. }
-        ));
+        );
         assert_eq!(
             decode_error(&other).to_string(),
             "expected a frame of kind TEST, found 0x00010203"

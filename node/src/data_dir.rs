@@ -477,6 +477,8 @@ fn new_disk_error(operation: &'static str, path: &Path, cause: impl ToString) ->
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use quorate_core::MembershipState;
     use quorate_model::cluster::node_name::NodeName;
     use quorate_model::ids::Incarnation;
@@ -502,7 +504,7 @@ mod tests {
         let temp_dir = tempfile::tempdir().unwrap();
         let path = temp_dir.path().join("a/b");
         let dir = DataDir::open(&path).unwrap();
-        assert!(matches!(DataDir::open(&path), Err(DataDirError::Locked(_))));
+        assert_matches!(DataDir::open(&path), Err(DataDirError::Locked(_)));
         dir.save_identity(&identity(1).encode()).unwrap();
         assert_eq!(mode(&path), 0o700);
         assert_eq!(mode(&temp_dir.path().join("a")), 0o700);

@@ -33,7 +33,7 @@ impl ReplicantLeaseHost {
         tokio::select! {
             biased;
             () = self.status.wait_for_stage(Stage::is_stopping) => {}
-            never = self.status.lease().run(&self) => match never {},
+            never = self.status.lease().run(&self) => never,
         }
     }
 }

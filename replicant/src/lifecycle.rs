@@ -10,7 +10,6 @@
 //!
 //! See `docs/design/membership.md` for the protocol and its invariants.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -147,7 +146,7 @@ impl Lifecycle {
             end = wait_for_eviction(&transport) => return end,
             error = replication.run() => return MembershipEnd::Failed(error.to_string()),
             Err(error) = self.registration.run(&transport) => error,
-            never = monitor_readiness(&self.status, &self.clock) => match never {},
+            never = monitor_readiness(&self.status, &self.clock) => never,
             Err(error) = persist_cores(&self.identity, &self.view) => error,
             Err(error) = renewal.run() => error,
         };
@@ -224,7 +223,7 @@ async fn wait_for_eviction(transport: &Transport) -> MembershipEnd {
     }
 }
 
-async fn monitor_readiness(status: &Status, clock: &ClusterClock) -> Infallible {
+async fn monitor_readiness(status: &Status, clock: &ClusterClock) -> ! {
     let mut deadline = status.lease().watch_deadline();
     loop {
         deadline.mark_unchanged();

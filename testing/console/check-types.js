@@ -30,7 +30,9 @@ async function main() {
   fs.mkdirSync(path.dirname(API_TYPES), { recursive: true });
   fs.writeFileSync(API_TYPES, `export as namespace Api;\n${astToString(types)}`);
 
-  const tsc = [require.resolve('typescript/bin/tsc'), '--project', CONSOLE];
+  // `tsc` is the current TypeScript. openapi-typescript needs the API of version 5 as `typescript`.
+  const compiler = path.join(path.dirname(require.resolve('tsc/package.json')), 'bin/tsc');
+  const tsc = [compiler, '--project', CONSOLE];
   process.exitCode = spawnSync(process.execPath, tsc, { stdio: 'inherit' }).status ?? 1;
 }
 

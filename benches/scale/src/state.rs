@@ -159,7 +159,8 @@ impl<'a> Bench<'a> {
     }
 
     fn claim(&self, client: &ClientId, expected: Option<Epoch>, is_local: bool) -> Result<Command> {
-        let user = Some(UserName::new(client.as_str())?).filter(|_| self.options.principals);
+        let user = UserName::new(client.as_str())?;
+        let user = self.options.principals.then_some(user);
         let mut will = device::will(client)?;
         if let Some(author) = &mut will.author {
             author.user.clone_from(&user);

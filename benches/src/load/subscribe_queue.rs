@@ -96,6 +96,8 @@ fn write_subscribe<'a>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use quorate_mqtt::codec::decode;
     use quorate_mqtt::codec::frame::{Split, split};
     use quorate_mqtt::packet::{Diagnostics, Packet, ReasonCodes};
@@ -159,7 +161,7 @@ mod tests {
         let mut queue = SubscribeQueue::new(vec!["a".to_owned()], QoS::AtMostOnce, 1);
         let error = queue.on_suback(&suback(&[0x87])).unwrap_err();
         let reason = ReasonCode::NotAuthorized;
-        assert!(matches!(error, CloseCause::SubscriptionRefused(code) if code == reason));
+        assert_matches!(error, CloseCause::SubscriptionRefused(code) if code == reason);
         assert!(!queue.is_done());
     }
 }

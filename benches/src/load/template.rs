@@ -7,7 +7,7 @@ use quorate_mqtt::codec::PublishHead;
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::version::Version;
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 use super::payload_header::PayloadHeader;
 

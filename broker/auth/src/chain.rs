@@ -231,6 +231,8 @@ fn decoy_hashes(name: &UserName, login: &Login, policy: &Policy) -> Option<Vec<P
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use AuthMethod::{Certificate, Http, Jwt, Password, Postgres};
     use quorate_conf::ListenerTls;
 
@@ -367,7 +369,7 @@ mod tests {
         let neighbour = Check::Decoy(vec![hash()]);
         assert_eq!(check("acme:zoe", Some("pencil")), neighbour);
         for user in ["beta:alice", "gone:alice"] {
-            assert!(matches!(check(user, Some("pencil")), Check::Decoy(_)));
+            assert_matches!(check(user, Some("pencil")), Check::Decoy(_));
         }
         let refused = Check::Done(Err(Refusal::WrongCredentials));
         assert_eq!(check("beta:alice", None), refused);
@@ -393,7 +395,7 @@ mod tests {
         let admitted = Check::Done(Ok(Some(Box::new(sensor))));
         assert_eq!(check(&both, None, None), admitted);
         let conflicting = check(&both, Some("beta:bob"), Some("pencil"));
-        assert!(matches!(conflicting, Check::Decoy(_)));
+        assert_matches!(conflicting, Check::Decoy(_));
         let refused = Check::Done(Err(Refusal::MissingCredentials));
         assert_eq!(check(&[Password], None, None), refused);
     }

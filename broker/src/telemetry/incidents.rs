@@ -21,7 +21,7 @@ pub(super) const MAX_TEXT_BYTES: usize = 256;
 /// A repeat within this time is only counted, unless there is room for its example.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// An incident that recurs after this long is counted from zero.
-const MAX_GAP: Duration = Duration::from_secs(60 * 60);
+const MAX_GAP: Duration = Duration::from_hours(1);
 /// One message can be dropped for any number of subscribers, and an eviction costs more than a
 /// delivery. This many are allowed in each `REFRESH_INTERVAL`.
 const MAX_DROP_EVICTIONS: u32 = 1_000;
@@ -319,11 +319,7 @@ fn network(address: IpAddr) -> IpAddr {
 }
 
 pub(super) fn shorten(text: &str) -> &str {
-    let mut end = text.len().min(MAX_TEXT_BYTES);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
+    &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]
 }
 
 #[cfg(test)]

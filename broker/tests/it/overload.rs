@@ -1,6 +1,7 @@
 //! Tests of a broker under overload: temporary failures, floods of commands, memory pressure, lost
 //! messages, and what it reports about its health.
 
+use std::assert_matches;
 use std::num::NonZeroU16;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -127,7 +128,7 @@ fn large_subscription_changes_keep_their_order() {
     client.send_publish(&message("999", QoS::AtMostOnce, b"first"));
     client.send_unsubscribe(&filters);
     client.send_publish(&message("999", QoS::AtMostOnce, b"second"));
-    assert!(matches!(client.receive().packet(), Packet::SubAck(_)));
+    assert_matches!(client.receive().packet(), Packet::SubAck(_));
     client.expect_message("999", b"first");
     assert_eq!(client.expect_unsuback(), [ReasonCode::Success; 1_000]);
     client.expect_nothing_pending();
@@ -307,13 +308,13 @@ fn rising_memory_pressure_refuses_clients_and_then_pauses_publishers() {
         watcher.subscribe(&[("u", options)]),
         [ReasonCode::QuotaExceeded]
     );
-    assert!(matches!(
+    assert_matches!(
         health(&broker).conditions()[..],
         [Condition::LowMemory {
             has_room: false,
             ..
         }]
-    ));
+    );
     publisher.publish(&message("t", QoS::AtLeastOnce, b"flows"));
     watcher.expect_message("t", b"flows");
 

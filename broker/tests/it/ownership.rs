@@ -1,5 +1,6 @@
 //! Takeovers between the broker and a scripted second node, and wills that must outlast a failure.
 
+use std::assert_matches;
 use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -185,7 +186,7 @@ fn reconnect_to_another_node_does_not_publish_a_cancelled_will() {
     broker.control_plane.resume_commits();
     client.expect_closed();
     wait_until(|| owner(&broker).is_none());
-    assert!(matches!(claim_remotely(&broker), Reply::Claimed { .. }));
+    assert_matches!(claim_remotely(&broker), Reply::Claimed { .. });
     watcher.expect_nothing_pending();
 }
 

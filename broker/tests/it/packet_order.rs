@@ -4,6 +4,7 @@
 //! The tests provoke this by pausing commits. Most use a requester, which subscribes to `reply` and
 //! then publishes to `request`, and a responder, which subscribes to `request`.
 
+use std::assert_matches;
 use std::net::Shutdown;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::sync::atomic::Ordering;
@@ -65,7 +66,7 @@ fn send_subscribe(client: &mut Client, filter: &str) {
 }
 
 fn expect_suback(client: &mut Client) {
-    assert!(matches!(client.receive().packet(), Packet::SubAck(_)));
+    assert_matches!(client.receive().packet(), Packet::SubAck(_));
 }
 
 /// Pauses commits and sends a request. Checks that the PUBLISH waits behind the uncommitted
@@ -120,7 +121,7 @@ fn packets_pipelined_behind_connect_keep_their_order() {
     client.send_unsubscribe(&["t"]);
     client.send_publish(&message("t", QoS::AtMostOnce, b"second"));
     broker.control_plane.resume_commits();
-    assert!(matches!(client.receive().packet(), Packet::ConnAck(_)));
+    assert_matches!(client.receive().packet(), Packet::ConnAck(_));
     expect_suback(&mut client);
     client.expect_message("t", b"first");
     client.expect_unsuback();

@@ -1,6 +1,7 @@
 //! Tests of user name and password authentication over real sockets, and of the rule that a session
 //! belongs to the user that created it.
 
+use std::assert_matches;
 use std::thread;
 use std::time::Duration;
 
@@ -92,11 +93,11 @@ fn pipelined_packets_wait_for_the_password_check() {
         thread::sleep(Duration::from_millis(5));
         let large = vec![7; 200_000];
         client.send_publish(&message("a", QoS::AtMostOnce, &large));
-        assert!(matches!(client.receive().packet(), Packet::ConnAck(_)));
+        assert_matches!(client.receive().packet(), Packet::ConnAck(_));
         // Accept the SUBACK in any position relative to the two messages.
         let mut received = [(); 3].map(|()| client.receive());
         received.sort_by_key(|received| !matches!(received.packet(), Packet::SubAck(_)));
-        assert!(matches!(received[0].packet(), Packet::SubAck(_)));
+        assert_matches!(received[0].packet(), Packet::SubAck(_));
         assert_eq!(received[1].as_publish().payload, b"1");
         assert!(received[2].as_publish().payload == large);
         client.expect_nothing_pending();

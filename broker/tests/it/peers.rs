@@ -1,6 +1,7 @@
 //! Tests of a broker as a cluster member: its behaviour once its lease has expired, and its
 //! handling of valid and invalid messages forwarded by other nodes (peers).
 
+use std::assert_matches;
 use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -144,7 +145,7 @@ fn expired_lease_withholds_acks() {
     client.send_publish(&publish);
     client.expect_nothing_pending();
     peers.set_lease(ServingLease::Until(Instant::now() + 60 * SECOND));
-    assert!(matches!(client.receive().packet(), Packet::PubAck(_)));
+    assert_matches!(client.receive().packet(), Packet::PubAck(_));
     client.publish(&publish);
     drop(client);
     broker.drain().unwrap();
@@ -218,7 +219,7 @@ fn expired_lease_withholds_logged_messages() {
     subscriber.expect_nothing_pending();
     peers.set_lease(ServingLease::Unlimited);
     subscriber.expect_and_ack("t", b"logged");
-    assert!(matches!(publisher.receive().packet(), Packet::PubAck(_)));
+    assert_matches!(publisher.receive().packet(), Packet::PubAck(_));
     drop((subscriber, publisher));
     broker.drain().unwrap();
 }
@@ -238,7 +239,7 @@ fn expired_lease_delays_suback_and_qos_2_but_answers_pings() {
     second.send_subscribe(1, &[("t", options)]);
     second.expect_nothing_pending();
     control_plane.resume_commits();
-    assert!(matches!(second.receive().packet(), Packet::SubAck(_)));
+    assert_matches!(second.receive().packet(), Packet::SubAck(_));
     second.send_publish(&numbered_message(2, "t", QoS::ExactlyOnce, b"parked"));
     second.send_publish(&message("t", QoS::AtMostOnce, b"at once"));
     // A plain QoS 0 message overtakes the waiting QoS 2 one, but one with a topic alias does not.
@@ -247,7 +248,7 @@ fn expired_lease_delays_suback_and_qos_2_but_answers_pings() {
     second.send(&Packet::Publish(with_alias));
     second.send(&Packet::PingReq);
     second.expect_message("t", b"at once");
-    assert!(matches!(second.receive().packet(), Packet::PingResp));
+    assert_matches!(second.receive().packet(), Packet::PingResp);
     second.expect_nothing_pending();
     first.expect_message("t", b"at once");
     first.expect_nothing_pending();
@@ -255,7 +256,7 @@ fn expired_lease_delays_suback_and_qos_2_but_answers_pings() {
     first.expect_and_ack("t", b"parked");
     first.expect_and_ack("t", b"after it");
     second.expect_message("t", b"parked");
-    assert!(matches!(second.receive().packet(), Packet::PubRec(_)));
+    assert_matches!(second.receive().packet(), Packet::PubRec(_));
     second.expect_message("t", b"after it");
     drop((first, second));
     broker.drain().unwrap();

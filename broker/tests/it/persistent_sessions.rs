@@ -1,6 +1,7 @@
 //! Tests of persistent sessions: what the broker stores in the cluster, and what clients see when
 //! they resume.
 
+use std::assert_matches;
 use std::num::NonZeroU32;
 use std::sync::atomic::Ordering;
 
@@ -359,7 +360,7 @@ fn qos_2_message_is_not_logged_if_the_cluster_refuses_to_retain_it() {
     broker.control_plane.resume_commits();
     for reason in [ReasonCode::Success, ReasonCode::QuotaExceeded] {
         let received = publisher.receive();
-        assert!(matches!(received.packet(), Packet::PubRec(ack) if ack.reason == reason));
+        assert_matches!(received.packet(), Packet::PubRec(ack) if ack.reason == reason);
     }
     let mut last = message("c", QoS::ExactlyOnce, b"x");
     last.packet_id = Some(to_packet_id(3));

@@ -4,6 +4,7 @@
 //! The broker proposes a *claim* to become the owner of a client ID, and a *route* to receive the
 //! messages that match a topic filter.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::sync::Arc;
@@ -286,7 +287,7 @@ fn lost_claim_is_not_retried_for_a_closed_connection() {
         control_plane.wait_for_pending_proposals(2);
         control_plane.reject_next_claim();
         control_plane.commit_next();
-        assert!(matches!(other.receive().packet(), Packet::ConnAck(_)));
+        assert_matches!(other.receive().packet(), Packet::ConnAck(_));
         assert_eq!(control_plane.pending_proposals(), expected_retries);
     }
 }
@@ -324,7 +325,7 @@ fn backpressure_suspends_keep_alive() {
     }
     broker.control_plane.resume_commits();
     for _ in 0..PACKETS {
-        assert!(matches!(subscriber.receive().packet(), Packet::SubAck(_)));
+        assert_matches!(subscriber.receive().packet(), Packet::SubAck(_));
     }
 }
 
@@ -353,7 +354,7 @@ fn fan_in_to_one_subscriber_delivers_every_message() {
                         publisher.send_publish(&publish);
                     }
                     for _ in 0..20 {
-                        assert!(matches!(publisher.receive().packet(), Packet::PubAck(_)));
+                        assert_matches!(publisher.receive().packet(), Packet::PubAck(_));
                     }
                 }
             });
@@ -476,9 +477,9 @@ fn rate_limited_client_resumes_after_migration() {
     });
     let mut clients: Vec<_> = clients.collect();
     for client in &mut clients {
-        assert!(matches!(client.receive().packet(), Packet::ConnAck(_)));
+        assert_matches!(client.receive().packet(), Packet::ConnAck(_));
         for _ in 0..4 {
-            assert!(matches!(client.receive().packet(), Packet::PubAck(_)));
+            assert_matches!(client.receive().packet(), Packet::PubAck(_));
         }
     }
 }
@@ -517,7 +518,7 @@ fn last_of_three_racing_connections_wins() {
     let mut second = broker.send_connect(&connect);
     broker.control_plane.wait_for_pending_proposals(2);
     broker.control_plane.commit_next();
-    assert!(matches!(first.receive().packet(), Packet::ConnAck(_)));
+    assert_matches!(first.receive().packet(), Packet::ConnAck(_));
     let mut third = broker.send_connect(&connect);
     broker.control_plane.wait_for_pending_proposals(2);
     // The second connection's claim is rejected, because the client ID has gained an owner since
@@ -525,7 +526,7 @@ fn last_of_three_racing_connections_wins() {
     broker.control_plane.commit_next();
     broker.control_plane.wait_for_pending_proposals(2);
     broker.control_plane.commit_next();
-    assert!(matches!(third.receive().packet(), Packet::ConnAck(_)));
+    assert_matches!(third.receive().packet(), Packet::ConnAck(_));
     first.expect_disconnect(ReasonCode::SessionTakenOver);
     broker.control_plane.commit_next();
     second.expect_closed();

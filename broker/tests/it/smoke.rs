@@ -1,5 +1,6 @@
 //! Smoke tests of the broker's basic features and limits over plain TCP.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
@@ -151,7 +152,7 @@ fn slowly_sent_packet_keeps_connection_alive() {
         thread::sleep(Duration::from_millis(400));
         slow.send_bytes(chunk);
     }
-    assert!(matches!(slow.receive().packet(), Packet::PubAck(_)));
+    assert_matches!(slow.receive().packet(), Packet::PubAck(_));
     subscriber.expect_and_ack("t", &payload);
 }
 

@@ -143,7 +143,7 @@ impl Layers {
 
     pub(super) fn extract<T: DeserializeOwned>(&self, section: &str) -> Result<T, Problem> {
         let result = self.values.focus(section).extract();
-        result.map_err(|error| to_problem(error.kind).for_key(section))
+        result.map_err(|error| to_problem(error.kind.clone()).for_key(section))
     }
 }
 

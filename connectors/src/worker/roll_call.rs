@@ -10,7 +10,6 @@
 //! it also runs at intervals, for the losses that nothing counts.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::future::pending;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -53,18 +52,18 @@ pub(super) async fn run(
     settings: &Settings,
     secrets: &Options,
     position: &str,
-) -> Infallible {
+) -> ! {
     let Some(directory) = host.clients().filter(|_| tracks_presence(settings)) else {
-        return pending().await;
+        pending().await
     };
     let share = settings.context.share;
     let gets_events = share.index == 0 && !share.is_closed;
     if !gets_events || settings.context.cluster_version < SINCE_VERSION {
-        return pending().await;
+        pending::<!>().await;
     }
     // The worker reports invalid settings.
     let Ok(target) = opener.open_sink(settings) else {
-        return pending().await;
+        pending().await
     };
     let mut roll_call = RollCall {
         sink: sink.id,
@@ -113,11 +112,7 @@ struct RollCall<'a> {
 
 impl RollCall<'_> {
     /// The sink has captured the events of all epochs after `until`, unless it has lost some.
-    async fn repeat_as_needed(
-        &mut self,
-        table: Option<&dyn PresenceTable>,
-        mut until: u64,
-    ) -> Infallible {
+    async fn repeat_as_needed(&mut self, table: Option<&dyn PresenceTable>, mut until: u64) -> ! {
         let mut reviewed = 0;
         let mut next_review = Instant::now();
         let mut rest = POLL_INTERVAL;

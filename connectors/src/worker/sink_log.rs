@@ -5,7 +5,6 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use quorate_model::cluster::shard_map::MAX_OBJECT_SHARDS;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,7 +63,7 @@ impl WindowShare {
 struct Waiter {
     end: StreamOffset,
     /// Dropping it wakes the worker.
-    wake: oneshot::Sender<Infallible>,
+    wake: oneshot::Sender<!>,
 }
 
 impl SinkLog {
@@ -162,7 +161,7 @@ impl SinkLog {
     }
 
     /// Sends the shared requests.
-    pub(super) async fn run(&self) -> Infallible {
+    pub(super) async fn run(&self) -> ! {
         let mut tasks = FuturesUnordered::new();
         for shared in &self.shards {
             tasks.push(self.commit_cursors(shared).boxed());
@@ -186,7 +185,7 @@ impl SinkLog {
         }
     }
 
-    async fn commit_cursors(&self, shared: &SharedRequests) -> Infallible {
+    async fn commit_cursors(&self, shared: &SharedRequests) -> ! {
         loop {
             shared.cursor_added.notified().await;
             sleep(CHECKPOINT_INTERVAL).await;
@@ -216,7 +215,7 @@ impl SinkLog {
         shared.cursor_added.notify_one();
     }
 
-    async fn wake_waiters(&self, shared: &SharedRequests) -> Infallible {
+    async fn wake_waiters(&self, shared: &SharedRequests) -> ! {
         loop {
             let ends = shared.awaited_ends();
             if ends.is_empty() {

@@ -1,7 +1,6 @@
 //! Keeps this node's workers in line with the catalog and the members.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -137,7 +136,7 @@ impl Workers {
         };
         tokio::select! {
             () = reviews => {}
-            never = self.shared.log.run() => match never {},
+            never = self.shared.log.run() => never,
         }
     }
 
@@ -372,7 +371,7 @@ impl Task {
         }
     }
 
-    async fn stay_paused(&self) -> Infallible {
+    async fn stay_paused(&self) -> ! {
         let sink = &self.assignment.object;
         let needs_births = self.assignment.tenancy.is_active && is_decoded_by(&sink.spec);
         match self.shared.host.births() {
@@ -447,7 +446,7 @@ impl Task {
             tokio::select! {
                 biased;
                 result = sink::run(reader, &*target, retrier) => result?,
-                never = Box::pin(roll_calls) => match never {},
+                never = Box::pin(roll_calls) => never,
             }
         } else {
             let worker = SourceWorker::new(*id, host, state.position, opener, &settings, retrier)?;

@@ -245,6 +245,8 @@ mod golden_tests;
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn parts(cluster_version: u16) -> Vec<Vec<u8>> {
@@ -287,7 +289,7 @@ mod tests {
                 .iter()
                 .flat_map(|index| parts[*index].clone())
                 .collect();
-            assert!(matches!(count_records(&file), Err(BackupError::Damaged(_))));
+            assert_matches!(count_records(&file), Err(BackupError::Damaged(_)));
         }
     }
 
@@ -295,7 +297,7 @@ mod tests {
     fn backup_of_an_earlier_build_is_refused() {
         let header = frame::encode_raw(Format::new(*b"QBKH", 1), b"earlier layout");
         let file = [MAGIC.as_slice(), &Encoder::default().delimit(&header)].concat();
-        assert!(matches!(count_records(&file), Err(BackupError::TooOld)));
+        assert_matches!(count_records(&file), Err(BackupError::TooOld));
     }
 
     #[test]
@@ -307,6 +309,6 @@ mod tests {
     #[test]
     fn backup_of_a_newer_cluster_is_refused() {
         let file = parts(version::NEWEST + 1).concat();
-        assert!(matches!(count_records(&file), Err(BackupError::TooNew)));
+        assert_matches!(count_records(&file), Err(BackupError::TooNew));
     }
 }

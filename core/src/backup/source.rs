@@ -1,7 +1,6 @@
 //! Reads one copy of each Raft group through an export job on each core involved.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,11 +40,11 @@ impl Source {
     pub(crate) async fn keep_alive<T>(&self, work: impl Future<Output = T>) -> T {
         tokio::select! {
             result = work => result,
-            never = self.renew_regularly() => match never {},
+            never = self.renew_regularly() => never,
         }
     }
 
-    async fn renew_regularly(&self) -> Infallible {
+    async fn renew_regularly(&self) -> ! {
         loop {
             tokio::time::sleep(JOB_TIMEOUT / 5).await;
             // A later read or renewal fails if the job has expired.

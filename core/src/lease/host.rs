@@ -23,7 +23,7 @@ pub(crate) struct CoreLeaseHost {
 
 impl CoreLeaseHost {
     pub(crate) async fn run(self) {
-        match self.holder.run(&self).await {}
+        self.holder.run(&self).await;
     }
 }
 

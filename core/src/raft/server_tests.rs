@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_model::ids::Incarnation;
@@ -178,10 +179,7 @@ async fn late_vote_request_from_a_finished_election_starts_no_campaign() {
         transfer_from: None,
     });
     let response = call(&core, late_request).await;
-    assert!(matches!(
-        response,
-        PeerResponse::Voted { granted: false, .. }
-    ));
+    assert_matches!(response, PeerResponse::Voted { granted: false, .. });
 
     tokio::time::sleep(leader_lease * 10).await;
     assert_eq!(core.metrics().term, 6);

@@ -19,7 +19,7 @@ const FIRST_PAUSE: Duration = Duration::from_secs(30);
 /// The pause after a pass is this many times its duration, within the following limits.
 const PAUSE_FACTOR: u32 = 100;
 const MIN_PAUSE: Duration = Duration::from_secs(60);
-const MAX_PAUSE: Duration = Duration::from_secs(24 * 3_600);
+const MAX_PAUSE: Duration = Duration::from_hours(24);
 const REPAIR_WAIT: Duration = Duration::from_secs(15);
 const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -1,6 +1,5 @@
 //! The internal subcommand that confines a process and then turns it into a node.
 
-use std::convert::Infallible;
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -24,7 +23,7 @@ pub(super) const OPEN_FILES_ENV: &str = "JEPSEN_OPEN_FILES";
 const NODE_MEMORY_LIMIT: u64 = 4 << 30;
 
 /// Replaces this process with a node.
-pub(crate) fn exec_node(binary: &OsStr, arguments: &[OsString]) -> anyhow::Result<Infallible> {
+pub(crate) fn exec_node(binary: &OsStr, arguments: &[OsString]) -> anyhow::Result<!> {
     confine().context("cannot set up the node process")?;
     let error = Command::new(binary).arg0("quorate").args(arguments).exec();
     Err(error).context("cannot execute the node")

@@ -114,13 +114,7 @@ impl Holding {
 
 impl Publisher {
     pub fn new(principal: Option<&str>, client_id: Option<&str>) -> Self {
-        let shorten = |name: &str| {
-            let mut end = name.len().min(MAX_NAME_BYTES);
-            while !name.is_char_boundary(end) {
-                end -= 1;
-            }
-            name[..end].to_owned()
-        };
+        let shorten = |name: &str| name[..name.floor_char_boundary(MAX_NAME_BYTES)].to_owned();
         Self {
             principal: principal.map(shorten),
             client_id: client_id.map(shorten),

@@ -39,7 +39,7 @@ enum Node {
 pub(crate) struct Cursor<'a> {
     map: &'a PackedMap,
     /// For each level of the tree, the children that have not been visited.
-    unvisited: SmallVec<[slice::Iter<'a, Node>; 8]>,
+    unvisited: SmallVec<slice::Iter<'a, Node>, 8>,
     page: PageCursor<'a>,
 }
 

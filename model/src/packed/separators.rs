@@ -16,9 +16,9 @@ pub(super) struct Separators {
     bytes: Vec<u8>,
     ends: Vec<usize>,
     /// The longest prefix that all keys have.
-    prefix: SmallVec<[u8; 32]>,
+    prefix: SmallVec<u8, 32>,
     /// The eight bytes of each key that follow the prefix. They decide most searches alone.
-    heads: SmallVec<[u64; MAX_CHILDREN]>,
+    heads: SmallVec<u64, MAX_CHILDREN>,
 }
 
 impl Separators {
@@ -93,7 +93,7 @@ impl Separators {
             return;
         };
         let prefix_len = common_prefix_len(self.get(0), self.get(last));
-        self.prefix = SmallVec::from_slice(&self.bytes[..prefix_len]);
+        self.prefix = SmallVec::from(&self.bytes[..prefix_len]);
         self.heads = self.iter().map(|key| head(&key[prefix_len..])).collect();
     }
 }

@@ -68,6 +68,8 @@ pub fn decompress(bytes: &[u8], limit: usize) -> Result<Cow<'_, [u8]>, FrameErro
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -110,7 +112,7 @@ mod tests {
             .collect();
         for encoded in [short, frame::encode_raw(TEST, &noise)] {
             assert_eq!(compress(encoded.clone()), encoded);
-            assert!(matches!(decompress(&encoded, 0), Ok(Cow::Borrowed(same)) if same == encoded));
+            assert_matches!(decompress(&encoded, 0), Ok(Cow::Borrowed(same)) if same == encoded);
         }
     }
 
@@ -118,7 +120,7 @@ mod tests {
     fn decompressed_size_limit_is_enforced() {
         let encoded = frame_of_topics(1_000);
         let error = decompress(&compress(encoded.clone()), encoded.len() - 1).unwrap_err();
-        assert!(matches!(error, FrameError::TooLarge { len, .. } if len == encoded.len()));
+        assert_matches!(error, FrameError::TooLarge { len, .. } if len == encoded.len());
     }
 
     #[test]

@@ -16,13 +16,13 @@ const MAX_LEVELS: usize = MAX_SHALLOW_LEVELS + 1;
 
 pub(super) struct Matcher<'a> {
     /// The first levels of the topic, each with a slash at its end.
-    levels: SmallVec<[&'a [u8]; MAX_LEVELS]>,
+    levels: SmallVec<&'a [u8], MAX_LEVELS>,
     /// The key that was last checked or sought, up to `max_key_len` bytes.
     key: Writer,
     /// Exceeds the length of any matching pattern. An unrelated key can be far longer.
     max_key_len: usize,
     /// For each leading level of `key` that matches, the offset after its slash.
-    matched_ends: SmallVec<[usize; MAX_LEVELS]>,
+    matched_ends: SmallVec<usize, MAX_LEVELS>,
 }
 
 impl<'a> Matcher<'a> {

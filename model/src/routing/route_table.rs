@@ -77,7 +77,7 @@ pub enum Target<'a> {
     },
 }
 
-type Slots = SmallVec<[usize; 8]>;
+type Slots = SmallVec<usize, 8>;
 
 /// Changes the holders of one filter. None of its slots has been dropped.
 struct RowEditor<'a> {
@@ -179,7 +179,7 @@ impl<'a> Row<'a> {
     ) {
         let nodes = self.holders().map(|holder| holder.node).filter(is_included);
         if self.plain_filter().is_none() {
-            let members: SmallVec<[NodeId; 8]> = nodes.collect();
+            let members: SmallVec<NodeId, 8> = nodes.collect();
             if !members.is_empty() {
                 visit(Target::Group {
                     filter: &self.filter(),

@@ -23,6 +23,8 @@ mod tenants;
 mod upgrade;
 mod wills;
 
+use std::assert_matches;
+
 use self::harness::*;
 use super::*;
 use crate::cluster::member::{Liveness, Member, Roles};
@@ -112,10 +114,10 @@ fn retry_returns_original_replies_and_changes_nothing() {
     // After a newer request from the node, a delayed old one is rejected.
     cluster.run(add_route("b"));
     let late = cluster.apply(vec![request]);
-    assert!(matches!(
+    assert_matches!(
         late.outcomes[0],
         Err(RequestRejection::StaleSequence { .. })
-    ));
+    );
 }
 
 #[test]
@@ -142,7 +144,7 @@ fn rejected_member_up_preserves_deduplication_state() {
         version: "v".repeat(limits::MAX_VERSION_BYTES + 1),
     };
     let reply = cluster.execute(2, 2, oversized_member_up);
-    assert!(matches!(reply, Reply::Rejected(Rejection::TooLarge { .. })));
+    assert_matches!(reply, Reply::Rejected(Rejection::TooLarge { .. }));
     let retried = cluster.apply(vec![request]);
     assert_eq!(retried.outcomes, first.outcomes);
 }
@@ -206,19 +208,13 @@ fn down_node_loses_routes_and_claims_and_is_fenced() {
     // The node is fenced: its requests are refused until one begins by registering a new
     // incarnation.
     let outcome = cluster.submit(2, 1, vec![add_route("a")]);
-    assert!(matches!(outcome, Err(RequestRejection::Down { .. })));
+    assert_matches!(outcome, Err(RequestRejection::Down { .. }));
     let outcome = cluster.submit(2, 2, vec![add_route("a"), member_up(2)]);
-    assert!(matches!(
-        outcome,
-        Err(RequestRejection::NotRegistered { .. })
-    ));
+    assert_matches!(outcome, Err(RequestRejection::NotRegistered { .. }));
     let rejoined = cluster.submit(2, 2, vec![member_up(2), add_route("a")]);
     assert_eq!(rejoined.unwrap().replies, [Reply::Done, Reply::Done]);
     let outcome = cluster.submit(2, 1, vec![add_route("b")]);
-    assert!(matches!(
-        outcome,
-        Err(RequestRejection::OldIncarnation { .. })
-    ));
+    assert_matches!(outcome, Err(RequestRejection::OldIncarnation { .. }));
     // A delayed `MemberDown` for the first incarnation does not affect the second.
     let current = Incarnation::new(2);
     let mismatch = Rejection::IncarnationMismatch { node, current };
@@ -239,10 +235,10 @@ fn new_incarnation_drops_old_routes_and_claims() {
     assert_eq!(cluster.owner_of("c"), None);
     // A request cannot register an incarnation other than its own.
     let reply = cluster.execute(2, 2, member_up(9));
-    assert!(matches!(
+    assert_matches!(
         reply,
         Reply::Rejected(Rejection::IncarnationMismatch { .. })
-    ));
+    );
 }
 
 #[test]
@@ -302,7 +298,7 @@ fn retained_size_is_limited_and_accounted() {
     let mut cluster = TestCluster::formed();
     let too_long = retain_bytes("t", limits::MAX_RETAINED_PAYLOAD_BYTES + 1);
     let reply = cluster.run(too_long);
-    assert!(matches!(reply, Reply::Rejected(Rejection::TooLarge { .. })));
+    assert_matches!(reply, Reply::Rejected(Rejection::TooLarge { .. }));
     cluster.run(retain_bytes("t", 100));
     cluster.run(retain_bytes("t", 10));
     let topic = topic("t");
@@ -383,14 +379,11 @@ fn oversized_input_is_rejected_without_changes() {
         ("k".into(), "v".repeat(limits::MAX_SETTING_VALUE_BYTES + 1)),
     ] {
         let reply = cluster.run(Command::SetSetting { key, value });
-        assert!(matches!(reply, Reply::Rejected(Rejection::TooLarge { .. })));
+        assert_matches!(reply, Reply::Rejected(Rejection::TooLarge { .. }));
     }
     let too_many_commands = vec![add_route("a"); limits::MAX_COMMANDS + 1];
     let outcome = cluster.submit(1, 1, too_many_commands);
-    assert!(matches!(
-        outcome,
-        Err(RequestRejection::TooManyCommands { .. })
-    ));
+    assert_matches!(outcome, Err(RequestRejection::TooManyCommands { .. }));
     assert_eq!(cluster.state.view().digest(), digest);
 }
 

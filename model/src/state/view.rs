@@ -490,7 +490,7 @@ impl ClusterView {
         mut map_target: impl FnMut(Target<'_>) -> R,
     ) -> &'cache [R] {
         self.route_versions.get_or_compute(cache, topic, |results| {
-            let mut mapped = SmallVec::<[NodeId; 16]>::new();
+            let mut mapped = SmallVec::<NodeId, 16>::new();
             let mut text_bytes = 0;
             self.visit_targets(topic, |target| {
                 let holder = match target {

@@ -308,7 +308,7 @@ impl DeepPatterns {
             return;
         }
         let separators = (0..topic.len()).filter(|&offset| topic.as_bytes()[offset] == b'/');
-        let ends: SmallVec<[usize; 2 * MAX_SHALLOW_LEVELS]> =
+        let ends: SmallVec<usize, { 2 * MAX_SHALLOW_LEVELS }> =
             separators.chain([topic.len()]).collect();
         let mut pattern = String::new();
         for shape in self.shapes.up_to(ends.len()) {

@@ -1,6 +1,5 @@
 //! The TLS configuration of the admin API's server.
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +52,7 @@ impl ServerTls {
 
     /// Checks the files every `interval` and reloads them after a change. Only new connections are
     /// affected.
-    pub async fn reload_on_change(self, interval: Duration) -> Infallible {
+    pub async fn reload_on_change(self, interval: Duration) -> ! {
         let mut previous = None;
         loop {
             let contents = Some([&self.cert, &self.key].map(|path| std::fs::read(path).ok()));

@@ -1,7 +1,5 @@
 //! Online backups, and the record of the last success: `/api/v1/backup`.
 
-use std::convert::Infallible;
-
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
@@ -79,7 +77,7 @@ async fn create_backup(State(node): HandlerState, caller: Caller) -> Result<Resp
             rest = parts.recv().await?;
         }
         let part = rest.split_to(rest.len().min(MAX_PART_BYTES));
-        Some((Ok::<_, Infallible>(part), (parts, rest)))
+        Some((Ok::<_, !>(part), (parts, rest)))
     });
     Ok((
         [(CONTENT_TYPE, "application/octet-stream")],

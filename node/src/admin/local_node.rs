@@ -1,7 +1,6 @@
 //! The running node, as the admin API's handlers see it.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -50,7 +49,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const AUDIT_WAIT: Duration = Duration::from_secs(2);
 
 /// How long a join or leave is followed on behalf of its caller.
-pub(super) const OPERATION_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+pub(super) const OPERATION_TIMEOUT: Duration = Duration::from_hours(1);
 
 pub(super) type Router = OpenApiRouter<Arc<LocalNode>>;
 pub(super) type HandlerState = State<Arc<LocalNode>>;
@@ -99,9 +98,9 @@ impl Consistency {
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for Consistency {
-    type Rejection = Infallible;
+    type Rejection = !;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, !> {
         Ok(Self::stale_if(parts.headers.contains_key(STALE_HEADER)))
     }
 }

@@ -17,7 +17,7 @@ const RECHECK_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a lack of contact is assumed to last without another check.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) const LOGIN_LIFETIME: Duration = Duration::from_secs(60 * 60);
+pub(super) const LOGIN_LIFETIME: Duration = Duration::from_hours(1);
 const MAX_OUTAGE_LOGINS: usize = 256;
 
 pub(crate) struct QuorumContact {

@@ -61,7 +61,7 @@ const LOGIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_hours(1);
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How long a response waits for the replicant to apply what the core had applied, so that the

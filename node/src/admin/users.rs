@@ -352,6 +352,8 @@ pub(super) fn parse_name(tenant: TenantId, name: &str) -> Result<UserName, Probl
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use quorate_model::access::PasswordHash;
     use quorate_model::access::command::PolicyChange;
 
@@ -370,7 +372,7 @@ mod tests {
         let tenant = TenantId::new(1);
         let (edits, replaced) = edits_to_add(tenant, vec![(name, user)], &policy);
         assert_eq!(replaced, 0);
-        assert!(matches!(&edits[..], [Edit::AddUser { name, .. }] if name.tenant() == tenant));
+        assert_matches!(&edits[..], [Edit::AddUser { name, .. }] if name.tenant() == tenant);
     }
 
     #[test]

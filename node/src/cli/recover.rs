@@ -1,6 +1,5 @@
 //! `quorate cluster recover`: shows what a lost quorum has cost, and rebuilds the cluster.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use clap::Args;
@@ -64,7 +63,7 @@ pub(super) async fn run(
     let request = RecoveryRequest { lost: plan.lost };
     let data = tokio::select! {
         data = client.recover(&request) => data?,
-        never = show_progress(client, output) => match never {},
+        never = show_progress(client, output) => never,
     };
     output.line(&format!("recovered {}", describe_data(&data)))?;
     output
@@ -101,7 +100,7 @@ fn possible_loss(group: &RecoveryGroup) -> String {
     }
 }
 
-async fn show_progress(client: &AdminClient, output: &Output) -> Infallible {
+async fn show_progress(client: &AdminClient, output: &Output) -> ! {
     let mut meter = Meter::new(output);
     loop {
         sleep(POLL_INTERVAL).await;

@@ -3,7 +3,6 @@
 //! A core waits if its storage cannot open a file, so clients get only what remains after a reserve
 //! for the most that the node's other parts can need.
 
-use std::convert::Infallible;
 use std::num::NonZeroUsize;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -65,7 +64,7 @@ pub(super) async fn follow_limit(
     live_config: &LiveConfig,
     cluster: &ClusterHandle,
     descriptors: &Descriptors,
-) -> Infallible {
+) -> ! {
     loop {
         sleep_aligned(cluster.clock().now(), CHECK_INTERVAL).await;
         descriptors.set_limit(for_clients(&live_config.get().config, cluster));

@@ -1,7 +1,6 @@
 //! Moves this node's clients to other nodes at a limited rate: all of them for a drain, or a given
 //! number for a rebalance. See ADR 0068.
 
-use std::convert::Infallible;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -85,7 +84,7 @@ impl Drainer {
         })
     }
 
-    pub(super) async fn run(&self, broker: &BrokerAdmin) -> Infallible {
+    pub(super) async fn run(&self, broker: &BrokerAdmin) -> ! {
         let mut ticks = interval(Duration::from_secs(1) / TICKS_PER_SECOND);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Carries the remainder of `rate / TICKS_PER_SECOND` to the next tick, so that low rates

@@ -1,7 +1,6 @@
 //! Reloads the certificates, revocation lists and keys of listeners and authenticators when they
 //! change on disk, or when an operator asks. Also retries those that have failed to start.
 
-use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -67,7 +66,7 @@ pub(super) struct Watcher {
 
 impl Watcher {
     /// Polls the files and reloads on any change. Never returns.
-    pub(super) async fn run(mut self, broker: &Configurator) -> Infallible {
+    pub(super) async fn run(mut self, broker: &Configurator) -> ! {
         loop {
             let request = tokio::time::timeout(self.interval, self.requests.recv()).await;
             let request = request.ok().flatten();

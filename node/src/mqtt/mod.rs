@@ -93,10 +93,10 @@ pub(crate) async fn serve(
     let statistics = statistics::publish(broker.admin(), &cluster, sys_interval);
     tokio::select! {
         () = stop => {}
-        never = file_watcher.run(broker.configurator()) => match never {},
-        never = metrics.drainer.run(&admin) => match never {},
-        never = follow_limit => match never {},
-        never = statistics => match never {},
+        never = file_watcher.run(broker.configurator()) => never,
+        never = metrics.drainer.run(&admin) => never,
+        never = follow_limit => never,
+        never = statistics => never,
         () = wait_for_broker_exit(&broker, &cluster) => {}
     }
     drop(monitor);

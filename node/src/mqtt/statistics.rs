@@ -1,6 +1,5 @@
 //! This node's statistics under `$SYS/broker/`, with the topics and formats of mosquitto.
 
-use std::convert::Infallible;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -37,9 +36,9 @@ pub(super) async fn publish(
     broker: BrokerAdmin,
     cluster: &ClusterHandle,
     interval: Option<Duration>,
-) -> Infallible {
+) -> ! {
     let Some(interval) = interval else {
-        return std::future::pending().await;
+        std::future::pending().await
     };
     let metrics = broker.metrics();
     let started_at = Instant::now();

@@ -1,6 +1,8 @@
 //! Checks, on real node processes, that a client's packets take effect in the order in which it
 //! sent them.
 
+use std::assert_matches;
+
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, Publish, SubscriptionOptions};
 use quorate_mqtt::version::Version;
@@ -24,7 +26,7 @@ fn request_and_reply(requester: &mut Client, responder: &mut Client) {
         requester.publish(&message("request", QoS::AtMostOnce, b"question"));
         responder.expect_message("request", b"question");
         responder.publish(&message(&reply_topic, QoS::AtLeastOnce, b"answer"));
-        assert!(matches!(requester.receive().packet(), Packet::SubAck(_)));
+        assert_matches!(requester.receive().packet(), Packet::SubAck(_));
         requester.expect_and_ack(&reply_topic, b"answer");
     }
 }

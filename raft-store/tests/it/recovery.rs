@@ -1,5 +1,6 @@
 //! Tests of startup recovery: which on-disk states the Raft store repairs, and which it rejects.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use openraft::storage::RaftLogStorage as _;
@@ -150,7 +151,7 @@ async fn log_gaps_are_rejected() {
     for key in [log_key(5, 0), log_key(12, 0), log_key(5, 1)] {
         let broken = engine.after_crash();
         remove(&broken, Tree::Log, &key);
-        assert!(matches!(open_error(broken), StoreError::Corrupt { .. }));
+        assert_matches!(open_error(broken), StoreError::Corrupt { .. });
     }
     // A partial entry, one without its part 0, is tolerated only directly after the last complete
     // entry (19), and with nothing after it. Each pair is an entry index and a part number.
@@ -163,7 +164,7 @@ async fn log_gaps_are_rejected() {
         for (index, part) in extra_parts {
             put(&broken, Tree::Log, log_key(index, part), vec![4]);
         }
-        assert!(matches!(open_error(broken), StoreError::Corrupt { .. }));
+        assert_matches!(open_error(broken), StoreError::Corrupt { .. });
     }
 }
 
@@ -265,7 +266,7 @@ async fn newer_formats_are_rejected_without_changes() {
     let newer = engine.after_crash();
     let encoded = frame::encode_raw(Format::new(*b"QLOG", 2), b"future data");
     put(&newer, Tree::Log, log_key(19, 0), encoded);
-    assert!(matches!(open_error(newer), StoreError::NewerFormat { .. }));
+    assert_matches!(open_error(newer), StoreError::NewerFormat { .. });
 }
 
 #[tokio::test]
@@ -283,7 +284,7 @@ async fn store_of_an_earlier_build_is_refused_but_not_taken_for_damaged() {
 async fn missing_format_record_is_rejected() {
     let engine = populated_engine().await.after_crash();
     remove(&engine, Tree::Meta, b"format");
-    assert!(matches!(open_error(engine), StoreError::Corrupt { .. }));
+    assert_matches!(open_error(engine), StoreError::Corrupt { .. });
 }
 
 #[tokio::test]

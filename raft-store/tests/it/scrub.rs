@@ -1,5 +1,6 @@
 //! Tests of finding damage in an open store, and of repairing single records.
 
+use std::assert_matches;
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -87,10 +88,10 @@ async fn repair(store: &TestStore, scrubber: &StoreScrubber) -> usize {
     let marked = scrubber.health().damage().entries.clone();
     for (index, term) in &marked {
         assert_eq!(*term, TERMS[*index as usize], "entry {index}");
-        assert!(matches!(
+        assert_matches!(
             store.log.reader().entry(*index),
             Err(StoreError::Damaged { .. })
-        ));
+        );
         scrubber.repair_entry(&log()[*index as usize]).unwrap();
     }
     assert_eq!(store.read(..).await.unwrap(), log());

@@ -4,7 +4,7 @@
 //! is fixed by its specification, but `rand`'s range sampling may change between releases, so that
 //! part is implemented here.
 
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 use rand_xoshiro::{SplitMix64, Xoshiro256StarStar};
 
 /// A seeded generator. [`fork`](Rng::fork) creates independent streams, so that an extra draw in

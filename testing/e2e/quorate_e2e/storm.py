@@ -160,9 +160,9 @@ class Storm:
             connack = connection.read_connack()
             if connack and connection.is_pending:
                 self.complete(connection, *connack)
-        except (BlockingIOError, ssl.SSLWantReadError):
+        except BlockingIOError, ssl.SSLWantReadError:
             pass
-        except (OSError, mqtt.Refused):
+        except OSError, mqtt.Refused:
             if connection.is_pending:
                 self.refusals += 1
             else:

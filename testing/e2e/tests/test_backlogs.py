@@ -427,7 +427,7 @@ def test_refuse(start_scenario):
             flood.next_number += 1
             try:
                 publisher.publish(topic, numbered_payload(number, FLOOD_PAYLOAD_BYTES))
-            except (mqtt.Refused, ConnectionError):
+            except mqtt.Refused, ConnectionError:
                 return False
             acknowledged.append(number)
             return True

@@ -269,7 +269,7 @@ def test_oversubscribed(binary, report):
             # Admission control may refuse a client. The odd modulus moves IDs between nodes.
             try:
                 client = mqtt.connect(nodes[n % 2], f"churn-{n % 501}", persistent=n % 3 > 0)
-            except (mqtt.Refused, ConnectionError):
+            except mqtt.Refused, ConnectionError:
                 return
             client.subscribe(f"churn/{n}")
             client.disconnect()

@@ -77,7 +77,7 @@ def wait_for_metric(cluster, nodes, series, value):
         restart_if_stopped(cluster)
         try:
             return all(node.metric(series) == value for node in nodes)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
 
     wait_until(f"{series} is {value}", has_value, timeout=60)

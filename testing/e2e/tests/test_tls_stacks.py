@@ -35,7 +35,8 @@ def directory(tmp_path_factory):
     directory = tmp_path_factory.mktemp("tls-stacks")
     for name, libraries in LIBRARIES.items():
         sources = [SOURCES / "main.c", SOURCES / f"{name}.c"]
-        command = ["cc", "-Wall", "-Wextra", "-Werror", "-o", name, *sources, *libraries]
+        options = ["-std=c23", "-Wall", "-Wextra", "-Werror"]
+        command = ["cc", *options, "-o", name, *sources, *libraries]
         subprocess.run(command, cwd=directory, check=True)
 
     def openssl(arguments):

@@ -1,6 +1,7 @@
 /* An MQTT 3.1.1 client that sends itself a message larger than a TLS record, over loopback. It is
  * linked with one of the other files, and exits with 0 if the message returns intact. */
 
+#define _DEFAULT_SOURCE
 #include <arpa/inet.h>
 #include <err.h>
 #include <stdio.h>
@@ -10,7 +11,8 @@
 
 #include "tls.h"
 
-enum { MAX_FILE_BYTES = 16384, PAYLOAD_BYTES = 32768 };
+static constexpr size_t MAX_FILE_BYTES = 16384;
+static constexpr size_t PAYLOAD_BYTES = 32768;
 
 static const unsigned char CONNECT[] = {0x10, 12, 0, 4, 'M', 'Q', 'T', 'T', 4, 2, 0, 60, 0, 0};
 static const unsigned char CONNACK[] = {0x20, 2, 0, 0};

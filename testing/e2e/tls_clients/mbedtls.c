@@ -28,7 +28,7 @@ static void set_identity(const struct tls_options *options) {
     mbedtls_x509_crt_init(&certificate);
     mbedtls_pk_init(&key);
     check("certificate", mbedtls_x509_crt_parse_file(&certificate, options->certificate));
-    check("key", mbedtls_pk_parse_keyfile(&key, options->key, NULL));
+    check("key", mbedtls_pk_parse_keyfile(&key, options->key, nullptr));
     check("identity", mbedtls_ssl_conf_own_cert(&config, &certificate, &key));
 }
 
@@ -43,7 +43,7 @@ void tls_connect(int socket, const struct tls_options *options) {
     }
     mbedtls_entropy_init(&entropy);
     mbedtls_ctr_drbg_init(&generator);
-    check("seed", mbedtls_ctr_drbg_seed(&generator, mbedtls_entropy_func, &entropy, NULL, 0));
+    check("seed", mbedtls_ctr_drbg_seed(&generator, mbedtls_entropy_func, &entropy, nullptr, 0));
     mbedtls_x509_crt_init(&ca);
     check("CA", mbedtls_x509_crt_parse_file(&ca, options->ca));
 
@@ -52,7 +52,7 @@ void tls_connect(int socket, const struct tls_options *options) {
           mbedtls_ssl_config_defaults(&config, MBEDTLS_SSL_IS_CLIENT, MBEDTLS_SSL_TRANSPORT_STREAM,
                                       MBEDTLS_SSL_PRESET_DEFAULT));
     mbedtls_ssl_conf_rng(&config, mbedtls_ctr_drbg_random, &generator);
-    mbedtls_ssl_conf_ca_chain(&config, &ca, NULL);
+    mbedtls_ssl_conf_ca_chain(&config, &ca, nullptr);
     check("fragment length", mbedtls_ssl_conf_max_frag_len(&config, options->fragment_code));
     if (options->certificate) {
         set_identity(options);
@@ -66,7 +66,7 @@ void tls_connect(int socket, const struct tls_options *options) {
     check("setup", mbedtls_ssl_setup(&ssl, &config));
     check("server name", mbedtls_ssl_set_hostname(&ssl, options->server_name));
     network.fd = socket;
-    mbedtls_ssl_set_bio(&ssl, &network, mbedtls_net_send, mbedtls_net_recv, NULL);
+    mbedtls_ssl_set_bio(&ssl, &network, mbedtls_net_send, mbedtls_net_recv, nullptr);
     check("handshake", mbedtls_ssl_handshake(&ssl));
 }
 

@@ -5,11 +5,11 @@
 
 struct tls_options {
     const char *server_name;
-    /* Files in DER. The client's certificate and its RSA key may be NULL. */
+    /* Files in DER. The client's certificate and its RSA key may be null. */
     const char *ca;
     const char *certificate;
     const char *key;
-    /* May be NULL. */
+    /* May be null. */
     const char *alpn;
     /* 12 for TLS 1.2 and 13 for TLS 1.3. */
     int version;

@@ -25,7 +25,7 @@ void tls_connect(int socket, const struct tls_options *options) {
                                                                   : wolfTLSv1_2_client_method());
     struct bytes ca = read_file(options->ca);
     check("CA", wolfSSL_CTX_load_verify_buffer(context, ca.data, ca.length, der));
-    wolfSSL_CTX_set_verify(context, WOLFSSL_VERIFY_PEER, NULL);
+    wolfSSL_CTX_set_verify(context, WOLFSSL_VERIFY_PEER, nullptr);
     if (options->certificate) {
         check("certificate", wolfSSL_CTX_use_certificate_file(context, options->certificate, der));
         check("key", wolfSSL_CTX_use_PrivateKey_file(context, options->key, der));

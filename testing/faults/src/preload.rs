@@ -11,7 +11,8 @@ pub(crate) fn compile(directory: &Path, name: &str, source: &str) -> io::Result<
     let library = directory.join(format!("{name}.so"));
     std::fs::write(&source_path, source)?;
     let mut compiler = Command::new("cc");
-    compiler.args(["-shared", "-fPIC", "-O2", "-Wall", "-Werror", "-o"]);
+    compiler.args(["-std=c23", "-O2", "-Wall", "-Werror"]);
+    compiler.args(["-shared", "-fPIC", "-o"]);
     let output = compiler.args([&library, &source_path]).arg("-ldl").output();
     let output = output.map_err(|error| {
         io::Error::new(

@@ -67,7 +67,7 @@ impl Proxies {
         if self.is_exempt(url) {
             return Ok(None);
         }
-        match Matcher::builder().all(value).build().intercept(url) {
+        match Matcher::builder().all(value).build_lossy().intercept(url) {
             Some(proxy) if is_supported(value) => Ok(Some(proxy)),
             _ => Err(InvalidProxy { variable: name }),
         }
@@ -90,7 +90,10 @@ impl Proxies {
         }
         let list = entries.join(",").replace("*.", ".");
         // The matcher evaluates the list only together with a valid proxy, and any will do.
-        let matcher = Matcher::builder().all("http://proxy").no(list).build();
+        let matcher = Matcher::builder()
+            .all("http://proxy")
+            .no(list)
+            .build_lossy();
         let host = url.host().unwrap_or_default().trim_end_matches('.');
         let url = format!("http://{host}").parse::<Uri>();
         url.is_ok_and(|url| matcher.intercept(&url).is_none())

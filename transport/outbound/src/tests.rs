@@ -1,5 +1,6 @@
 //! Tests of the client against a scripted peer, which plays the proxy, the server or both.
 
+use std::assert_matches;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::Path;
@@ -289,7 +290,7 @@ async fn request_on_a_new_connection_is_not_repeated() {
         answer(&mut stream, "").await;
     };
     let (result, ()) = tokio::join!(get(&client, "/"), script);
-    assert!(matches!(result, Err(HttpError::Exchange { .. })));
+    assert_matches!(result, Err(HttpError::Exchange { .. }));
 }
 
 #[tokio::test]

@@ -160,6 +160,8 @@ impl PeerDirectory {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use quorate_model::cluster::member::Roles;
     use quorate_model::ids::ClusterId;
 
@@ -214,7 +216,7 @@ mod tests {
         set_member("moved:2", 2);
         assert_eq!(addresses(&directory), ["moved:2"]);
         let result = directory.register_hello(&hello(1, "old:1"));
-        assert!(matches!(result, Err(Refusal::StaleIncarnation { .. })));
+        assert_matches!(result, Err(Refusal::StaleIncarnation { .. }));
     }
 
     #[test]
@@ -242,7 +244,7 @@ mod tests {
         let directory = PeerDirectory::default();
         directory.set_member(NODE, name("b@h"), Vec::new(), Incarnation::new(1));
         let result = directory.register_hello(&hello(2, "x:1"));
-        assert!(matches!(result, Err(Refusal::IdentityMismatch { .. })));
+        assert_matches!(result, Err(Refusal::IdentityMismatch { .. }));
         directory.mark_removed(NODE);
         assert_eq!(directory.entry(NODE), None);
         assert_eq!(

@@ -150,6 +150,8 @@ mod golden_tests;
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::protocol::PROTOCOLS;
 
@@ -179,13 +181,13 @@ mod tests {
         };
         assert_eq!(check(|_| ()), Ok(()));
         let result = check(|peer| peer.protocols = ProtocolRange { min: 6, max: 7 });
-        assert!(matches!(result, Err(Refusal::Protocol(_))));
+        assert_matches!(result, Err(Refusal::Protocol(_)));
         let result = check(|peer| peer.cluster = ClusterId::new(8));
-        assert!(matches!(result, Err(Refusal::ClusterMismatch { .. })));
+        assert_matches!(result, Err(Refusal::ClusterMismatch { .. }));
         let result = check(|peer| peer.node = NodeId::new(3));
-        assert!(matches!(result, Err(Refusal::IdentityMismatch { .. })));
+        assert_matches!(result, Err(Refusal::IdentityMismatch { .. }));
         let result = check(|peer| peer.roles = Roles::Replicant);
-        assert!(matches!(result, Err(Refusal::IdentityMismatch { .. })));
+        assert_matches!(result, Err(Refusal::IdentityMismatch { .. }));
         let result = hello(2).check(&hello(2), &identity(2));
         assert_eq!(result, Err(Refusal::SameNodeId));
     }

@@ -11,7 +11,7 @@ use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, VarInt};
 use quinn_proto::HashedConnectionIdGenerator;
 use quorate_model::ids::{Incarnation, NodeId};
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 use ring::hmac;
 use tokio::sync::watch;
 

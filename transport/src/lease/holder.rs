@@ -4,7 +4,6 @@
 //! takes a commit. See `docs/design/liveness.md` for the protocol and its invariants.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -129,7 +128,7 @@ impl LeaseHolder {
         self.deadline.send_replace(None);
     }
 
-    pub async fn run(&self, host: &impl LeaseHost) -> Infallible {
+    pub async fn run(&self, host: &impl LeaseHost) -> ! {
         tokio::select! {
             biased;
             never = self.keep_renewing(host) => never,
@@ -137,7 +136,7 @@ impl LeaseHolder {
         }
     }
 
-    async fn keep_renewing(&self, host: &impl LeaseHost) -> Infallible {
+    async fn keep_renewing(&self, host: &impl LeaseHost) -> ! {
         let mut records = self.record.subscribe();
         loop {
             let record = records.borrow_and_update().clone();
@@ -246,7 +245,7 @@ impl LeaseHolder {
         });
     }
 
-    async fn keep_acquiring(&self, host: &impl LeaseHost) -> Infallible {
+    async fn keep_acquiring(&self, host: &impl LeaseHost) -> ! {
         let duration_ms = self.timing.lease().as_millis() as u32;
         let mut records = self.record.subscribe();
         loop {

@@ -1,6 +1,7 @@
 //! Tests of RPCs between mutually trusted nodes over loopback: message sizes, addressing,
 //! reconnection and access control.
 
+use std::assert_matches;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -46,7 +47,7 @@ async fn calls_of_any_size_and_concurrency_succeed_up_to_the_size_limit() {
     // One byte over the limit of 24 MiB.
     let too_large = Bytes::from(vec![0; (24 << 20) + 1]);
     let result = call(too_large).await;
-    assert!(matches!(result, Err(LinkError::TooLarge { .. })));
+    assert_matches!(result, Err(LinkError::TooLarge { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread")]

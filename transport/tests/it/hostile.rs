@@ -3,6 +3,7 @@
 //!
 //! The attacker uses join connections, which need no certificate.
 
+use std::assert_matches;
 use std::net::UdpSocket;
 use std::sync::Arc;
 
@@ -113,7 +114,7 @@ async fn closing_a_join_connection_cancels_its_request() {
     // The server handles one unauthenticated request per stream at a time and reads nothing
     // meanwhile. It therefore misses that the first call was abandoned, and a second times out.
     let second = connection.call(Bytes::from_static(b"?"), SECOND / 5).await;
-    assert!(matches!(second, Err(JoinConnectionError::Timeout { .. })));
+    assert_matches!(second, Err(JoinConnectionError::Timeout { .. }));
     drop(connection);
     // Shorter than the 30 s after which the server closes every join connection.
     let cancelled = tokio::time::timeout(20 * SECOND, running.wait_for(|count| *count == 0));

@@ -1,6 +1,7 @@
 //! Tests of one-way streams between nodes, over loopback sockets: ordering, backpressure, size
 //! limits and termination.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -188,7 +189,7 @@ async fn sender_shutdown_interrupts_the_stream() {
     let mut pair = Pair::start();
     let mut stream = open(&pair.node1, &pair.node2, Service::Raft).await;
     stream.send(&[Bytes::from_static(b"last")]).await.unwrap();
-    assert!(matches!(pair.next_event().await, Event::Frames(..)));
+    assert_matches!(pair.next_event().await, Event::Frames(..));
     pair.node1.transport.shutdown(SECOND / 5).await;
     let end = pair.next_event().await;
     assert!(

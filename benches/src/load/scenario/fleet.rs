@@ -130,7 +130,7 @@ impl Fleet {
             ..target.clone()
         };
         match self.worker {
-            Some(index) => worker::run(self, &target, index).map(|never| match never {}),
+            Some(index) => worker::run(self, &target, index).map(|never| never),
             None => self.coordinate(&target),
         }
     }

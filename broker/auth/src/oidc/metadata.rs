@@ -20,7 +20,7 @@ use crate::server::{ConfigKeys, Server};
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The provider's `Cache-Control` is ignored: with `max-age=0`, anyone could cause any number of
 /// requests.
-const LIFETIME: Duration = Duration::from_secs(5 * 60);
+const LIFETIME: Duration = Duration::from_mins(5);
 const FAILURE_LIFETIME: Duration = Duration::from_secs(5);
 
 const CONFIG_KEYS: ConfigKeys = ConfigKeys {

@@ -1,6 +1,7 @@
 //! Tests of the layers between a client's socket and the MQTT codec (PROXY protocol, TLS and
 //! WebSocket), using in-memory buffers instead of sockets.
 
+use std::assert_matches;
 use std::num::NonZeroU32;
 
 use quorate_conf::ByteSize;
@@ -115,10 +116,7 @@ fn no_input_passes_after_an_error() {
     // The start of a CONNECT arrives where the PROXY header should be.
     assert_eq!(feed(&mut layers, &[b"\x10\x20"]), b"");
     let reason = layers.close_reason();
-    assert!(matches!(
-        reason,
-        Some(LayerCloseReason::Proxy(ProxyError::Missing))
-    ));
+    assert_matches!(reason, Some(LayerCloseReason::Proxy(ProxyError::Missing)));
     assert_eq!(layers.read_budget(MonotonicTime::from_millis(0)), 0);
 }
 
@@ -229,7 +227,7 @@ fn tls_records_are_reassembled_at_any_chunk_size() {
         client.send_close_notify();
         pump(&mut layers, &mut client, chunk_size);
         let reason = layers.close_reason();
-        assert!(matches!(reason, Some(LayerCloseReason::Closed)));
+        assert_matches!(reason, Some(LayerCloseReason::Closed));
         layers.close();
         pump(&mut layers, &mut client, chunk_size);
         assert!(client.process_new_packets().unwrap().peer_has_closed());
@@ -323,7 +321,7 @@ fn non_tls_input_is_answered_with_an_alert() {
     let (mut layers, _) = tls_pair(None);
     assert_eq!(feed(&mut layers, &[b"GET / HTTP/1.1\r\n"]), b"");
     let reason = layers.close_reason();
-    assert!(matches!(reason, Some(LayerCloseReason::Tls(_))));
+    assert_matches!(reason, Some(LayerCloseReason::Tls(_)));
     let mut alert = Vec::new();
     let status = layers.write(None, &mut alert).unwrap();
     assert_eq!(status, WriteStatus::Complete);

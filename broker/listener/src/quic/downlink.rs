@@ -2,7 +2,6 @@
 //! them to the control stream or, once the client has opened data streams, to the stream that the
 //! `Demux` chooses.
 
-use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 
@@ -47,7 +46,7 @@ pub(super) async fn run(
     bridge: &Bridge,
     mut from_reactor: OwnedReadHalf,
     control: SendStream,
-    mut streams_done: mpsc::Receiver<Infallible>,
+    mut streams_done: mpsc::Receiver<!>,
 ) {
     let mut downlink = Downlink {
         bridge,
@@ -134,7 +133,7 @@ impl Downlink<'_> {
                 let mut is_accepted = false;
                 let (consumed, _) = split_packets(buffer, usize::MAX, |frame, _| {
                     is_accepted |= is_successful_connack(frame);
-                    Ok::<_, Infallible>(())
+                    Ok::<_, !>(())
                 });
                 let packets = buffer.split_to(consumed).freeze();
                 // After a successful CONNACK, any partial packet is relayed in the next mode.

@@ -38,6 +38,8 @@ pub(super) fn split_packets<'a, E>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -64,10 +66,10 @@ mod tests {
         // 100.
         let (offset, error) = split_packets(&[0xc0, 0, 0x30, 0x80, 1], 100, &mut visit);
         assert_eq!(offset, 2);
-        assert!(matches!(
+        assert_matches!(
             error,
             Some(SplitError::Malformed(DecodeError::TooLarge { .. }))
-        ));
+        );
         // The first byte and length of each packet visited in the three calls above.
         let ping = (0xc0, 2);
         let ack = (0x40, 4);

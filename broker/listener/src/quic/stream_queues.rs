@@ -2,7 +2,6 @@
 //! the sender, which applies backpressure to the reactor.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -25,7 +24,7 @@ const PUBLISH_TYPE: u8 = 3;
 /// The queues, allocated on first use because most clients open no data stream.
 pub(super) enum LazyStreamQueues {
     /// No data stream has been opened. Holds what will become `StreamQueues::stream_guard`.
-    Unused(mpsc::Sender<Infallible>),
+    Unused(mpsc::Sender<!>),
     Active(Box<StreamQueues>),
     /// The connection is closing. Its queues have been dropped, so each stream ends once it has
     /// written what was queued.
@@ -39,7 +38,7 @@ pub(super) struct StreamQueues {
     total_budget: Arc<Semaphore>,
     /// Never used to send; a clone is held by each `StreamReceiver`. The channel closes when this
     /// sender and all its clones are dropped, which signals that every stream has finished.
-    stream_guard: mpsc::Sender<Infallible>,
+    stream_guard: mpsc::Sender<!>,
 }
 
 /// The sending end of one stream's queue, bounded in bytes.
@@ -62,7 +61,7 @@ pub(super) struct QueuedChunk {
 
 pub(super) struct StreamReceiver {
     pub(super) queue: mpsc::Receiver<QueuedChunk>,
-    _stream_guard: mpsc::Sender<Infallible>,
+    _stream_guard: mpsc::Sender<!>,
 }
 
 /// Consecutive packets for the same stream, as a range of the input.
@@ -99,7 +98,7 @@ impl LazyStreamQueues {
 }
 
 impl StreamQueues {
-    fn new(demux: Demux, stream_guard: mpsc::Sender<Infallible>) -> Self {
+    fn new(demux: Demux, stream_guard: mpsc::Sender<!>) -> Self {
         Self {
             demux,
             senders: HashMap::new(),
@@ -174,7 +173,7 @@ impl StreamQueues {
                     });
                 }
             }
-            Ok::<_, Infallible>(())
+            Ok::<_, !>(())
         });
         assert_eq!(error, None, "reactor sent a malformed packet");
         self.close_finished();

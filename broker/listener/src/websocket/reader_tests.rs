@@ -300,13 +300,13 @@ fn input_after_close_is_ignored() {
 
 #[test]
 fn errors_are_final() {
-    for invalid in [
+    for mut invalid in [
         b"\xff\xff".to_vec(),
         client_frames(&[(true, Opcode::Close, b"\x03")]),
     ] {
         let mut reader = Reader::new(Role::Server, MAX_MESSAGE_BYTES);
         let mut events = Vec::new();
-        assert!(!read_chunk(&mut reader, &mut invalid.clone(), &mut events));
+        assert!(!read_chunk(&mut reader, &mut invalid, &mut events));
         let mut valid = client_frames(&[(true, Opcode::Binary, b"x")]);
         assert!(!read_chunk(&mut reader, &mut valid, &mut events));
         assert_eq!(events[0], events[1]);

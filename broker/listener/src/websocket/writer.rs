@@ -45,10 +45,7 @@ pub fn close_payload(code: Option<CloseCode>, reason: &str) -> Vec<u8> {
 }
 
 fn truncate(text: &str, max_bytes: usize) -> &str {
-    let end = (0..=max_bytes)
-        .rev()
-        .find(|end| text.is_char_boundary(*end));
-    &text[..end.unwrap_or(0)]
+    &text[..text.floor_char_boundary(max_bytes)]
 }
 
 fn header(opcode: Opcode, payload_bytes: usize, key: Option<[u8; 4]>) -> HeaderBytes {

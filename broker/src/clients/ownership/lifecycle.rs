@@ -254,6 +254,8 @@ impl LifecycleHandler<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::runtime::fixture::{Fixture, epoch};
 
@@ -300,6 +302,6 @@ mod tests {
         });
         assert!(fixture.proposed().is_empty());
         let effects = fixture.turn.take_effects();
-        assert!(matches!(effects.as_deref(), Some([Effect::Abandon(_)])));
+        assert_matches!(effects.as_deref(), Some([Effect::Abandon(_)]));
     }
 }

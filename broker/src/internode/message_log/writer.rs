@@ -459,6 +459,8 @@ impl LogBatch {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use quorate_model::message_log::{Addressees, LoggedFor, UnreleasedId};
 
     use super::*;
@@ -681,6 +683,6 @@ mod tests {
         assert!(waiters.len() == 3 && !writer.is_congested(reactor));
         assert_eq!(writer.queue.lock().bytes, ID_BYTES);
         let commands = start_write(&writer, 0).unwrap().into_commands();
-        assert!(matches!(commands[..], [ShardCommand::ReleaseIds { .. }]));
+        assert_matches!(commands[..], [ShardCommand::ReleaseIds { .. }]);
     }
 }

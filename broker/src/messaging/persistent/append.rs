@@ -1001,6 +1001,8 @@ impl AppendHandler<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::runtime::fixture::Fixture;
 
@@ -1077,11 +1079,8 @@ mod tests {
         for slot in slots {
             queue.mark_ready(slot.sequence);
         }
-        assert!(matches!(
-            queue.pop_ready(),
-            Some(LogEntry::Discarded { .. })
-        ));
-        assert!(matches!(queue.pop_ready(), Some(LogEntry::Message { .. })));
+        assert_matches!(queue.pop_ready(), Some(LogEntry::Discarded { .. }));
+        assert_matches!(queue.pop_ready(), Some(LogEntry::Message { .. }));
         assert_eq!((waiters.len(), queue.bytes), (1, 0));
     }
 }

@@ -183,6 +183,8 @@ pub(crate) fn exceeds_quota(shared: &Shared, command: &Command, is_retransmissio
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use quorate_model::retained::QoS;
 
     use super::*;
@@ -201,7 +203,7 @@ mod tests {
                 now,
             )
         };
-        assert!(matches!(command(b""), Command::ClearRetained { .. }));
+        assert_matches!(command(b""), Command::ClearRetained { .. });
         assert!(!exceeds_quota(&shared, &command(b"1"), false));
         let oversized = vec![0; MAX_RETAINED_PAYLOAD_BYTES + 1];
         assert!(exceeds_quota(&shared, &command(&oversized), false));

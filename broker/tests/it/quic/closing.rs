@@ -3,6 +3,7 @@
 //! Closing the control stream ends the MQTT connection. Closing a data stream normally does not. A
 //! client closes a stream with `finish` (FIN), `reset` (RESET_STREAM) or `stop` (STOP_SENDING).
 
+use std::assert_matches;
 use std::io::Read;
 
 use quinn::{TransportConfig, VarInt};
@@ -190,7 +191,7 @@ fn puback_is_sent_on_a_stream_the_client_has_finished() {
         let (stream, mut data) = open_stream(&connection);
         data.send_publish(&message("a", QoS::AtLeastOnce, b"x"));
         stream.finish();
-        assert!(matches!(data.receive().packet(), Packet::PubAck(_)));
+        assert_matches!(data.receive().packet(), Packet::PubAck(_));
         data.expect_closed();
     }
     control.expect_nothing_pending();

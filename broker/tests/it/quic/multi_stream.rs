@@ -1,6 +1,7 @@
 //! Tests of QUIC clients that use data streams in addition to the control stream (the one that
 //! carried CONNECT). Responses and deliveries use the stream of the packet that caused them.
 
+use std::assert_matches;
 use std::io::Write;
 use std::time::Duration;
 
@@ -112,8 +113,8 @@ fn data_stream_waits_for_connect() {
     let connect = encode_packet(Version::V5, &connect);
     control.send_bytes(&connect[..7]);
     control.send_bytes(&connect[7..]);
-    assert!(matches!(control.receive().packet(), Packet::ConnAck(_)));
-    assert!(matches!(data.receive().packet(), Packet::PubAck(_)));
+    assert_matches!(control.receive().packet(), Packet::ConnAck(_));
+    assert_matches!(data.receive().packet(), Packet::PubAck(_));
     control.expect_nothing_pending();
 }
 
@@ -131,10 +132,10 @@ fn packets_may_be_split_anywhere_on_any_stream() {
         let other_bytes = encode_publish(other);
         data.send_bytes(&other_bytes[..split_at.min(other_bytes.len() - 1)]);
         control.send_bytes(&publish[split_at..]);
-        assert!(matches!(control.receive().packet(), Packet::PubAck(_)));
+        assert_matches!(control.receive().packet(), Packet::PubAck(_));
         watcher.expect_message("a", b"payload");
         data.send_bytes(&other_bytes[split_at.min(other_bytes.len() - 1)..]);
-        assert!(matches!(data.receive().packet(), Packet::PubAck(_)));
+        assert_matches!(data.receive().packet(), Packet::PubAck(_));
         watcher.expect_message("b", b"other");
     }
     // Send one packet byte by byte, then 100 packets in one write.
@@ -143,7 +144,7 @@ fn packets_may_be_split_anywhere_on_any_stream() {
         stream.write_all(&[*byte]).unwrap();
         std::thread::yield_now();
     }
-    assert!(matches!(data.receive().packet(), Packet::PubAck(_)));
+    assert_matches!(data.receive().packet(), Packet::PubAck(_));
     watcher.expect_message("a", b"payload");
     let mut burst = Vec::new();
     for number in 1..=100 {
@@ -171,8 +172,8 @@ fn first_data_stream_does_not_corrupt_partial_control_packet() {
         // Usually long enough for the data stream's packet to arrive between the two halves.
         std::thread::sleep(Duration::from_millis(30));
         control.send_bytes(&publish[5..]);
-        assert!(matches!(control.receive().packet(), Packet::PubAck(_)));
-        assert!(matches!(data.receive().packet(), Packet::PubAck(_)));
+        assert_matches!(control.receive().packet(), Packet::PubAck(_));
+        assert_matches!(data.receive().packet(), Packet::PubAck(_));
     }
 }
 
@@ -192,7 +193,7 @@ fn partial_packet_does_not_block_other_streams() {
         busy.publish(&other);
     }
     stalled.send_bytes(&publish[9_000..]);
-    assert!(matches!(stalled.receive().packet(), Packet::PubAck(_)));
+    assert_matches!(stalled.receive().packet(), Packet::PubAck(_));
 }
 
 #[test]
@@ -210,7 +211,7 @@ fn concurrent_large_packets_are_all_delivered() {
         stream.send(&Packet::Publish(publish));
     }
     for stream in &mut streams {
-        assert!(matches!(stream.receive().packet(), Packet::PubAck(_)));
+        assert_matches!(stream.receive().packet(), Packet::PubAck(_));
         watcher.expect_message("large", &[3; 100_000]);
     }
     control.expect_nothing_pending();

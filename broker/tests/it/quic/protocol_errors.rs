@@ -1,6 +1,7 @@
 //! Tests of packets that are invalid on a QUIC data stream, which is any stream other than the
 //! control stream that carried CONNECT.
 
+use std::assert_matches;
 use std::num::NonZeroU16;
 
 use quorate_model::retained::QoS;
@@ -115,7 +116,7 @@ fn packet_id_in_use_on_another_stream_is_a_protocol_error() {
     first.publish(&publish);
     second.publish(&publish);
     first.send_publish(&publish);
-    assert!(matches!(first.receive().packet(), Packet::PubRec(_)));
+    assert_matches!(first.receive().packet(), Packet::PubRec(_));
     second.send(&Packet::Publish(publish));
     control.expect_disconnect(ReasonCode::ProtocolError);
 }

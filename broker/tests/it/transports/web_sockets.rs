@@ -4,6 +4,7 @@
 //! Raw MQTT packets are identified by their first byte: 0x20 is CONNACK, 0xd0 PINGRESP and 0xe0
 //! DISCONNECT.
 
+use std::assert_matches;
 use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
@@ -48,7 +49,7 @@ fn one_frame_may_carry_several_packets() {
     payload.extend(PINGREQ.repeat(3));
     web_socket.send(true, Opcode::Binary, &payload);
     let mut client = Client::from_stream(Box::new(web_socket), Version::V5);
-    assert!(matches!(client.receive().packet(), Packet::ConnAck(_)));
+    assert_matches!(client.receive().packet(), Packet::ConnAck(_));
     for _ in 0..3 {
         assert_eq!(client.receive().packet(), Packet::PingResp);
     }

@@ -6,7 +6,7 @@ use data_encoding::{
 };
 use md5::Md5;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, percent_encode};
-use sha1::{Digest as _, Sha1};
+use sha1::Sha1;
 use sha2::{Digest as _, Sha256};
 
 use super::{Call, Function, Output, Role, define};

@@ -293,13 +293,13 @@ impl Rig {
         let script = async {
             script.await;
             stop.cancel();
-            std::future::pending::<std::convert::Infallible>().await
+            std::future::pending::<()>().await;
         };
         tokio::select! {
             biased;
             result = super::run(reader, self, &mut retrier) => result.unwrap(),
-            never = log.run() => match never {},
-            never = script => match never {},
+            never = log.run() => never,
+            () = script => unreachable!(),
         }
         for (offset, (_, payload)) in &self.shard().acked {
             assert!(

@@ -6,7 +6,6 @@ mod dead_letters;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate_model::ids::ObjectId;
@@ -88,7 +87,7 @@ impl<'a> SourceWorker<'a> {
         let loaded = self.position.borrow().clone();
         let saving = save_positions(self.host, self.id, self.position.subscribe());
         tokio::select! {
-            never = saving => match never {},
+            never = saving => never,
             () = self.consume_until_stopped() => {}
         }
         let position = self.position.borrow().clone();
@@ -296,7 +295,7 @@ async fn save_positions(
     host: &dyn Host,
     source: ObjectId,
     mut positions: watch::Receiver<String>,
-) -> Infallible {
+) -> ! {
     loop {
         // The worker keeps the sender for longer than it polls this.
         let _ = positions.changed().await;

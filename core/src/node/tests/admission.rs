@@ -1,6 +1,7 @@
 //! Tests of both sides of admission: which candidates a core admits, and which responses a joining
 //! node accepts.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -87,7 +88,7 @@ async fn node_id_is_bound_to_its_key() {
         send_request(&seed, credentials, AdmissionRequest::Admit)
     };
     let response = admit(&first_token, &own_key, &own_key).await;
-    assert!(matches!(response, AdmissionResponse::Admitted(_)));
+    assert_matches!(response, AdmissionResponse::Admitted(_));
     // A second token does not allow another key to use the same node ID.
     let node = NodeId::new(9);
     let refusal = AdmissionRefusal::Rejected(Rejection::Join(JoinRefusal::KeyMismatch { node }));
@@ -102,7 +103,7 @@ async fn node_id_is_bound_to_its_key() {
     // Once admitted, the node is recognised by its key, even after its token has been revoked.
     member.revoke_token(first_token.id, None).await.unwrap();
     let response = admit(&first_token, &own_key, &own_key).await;
-    assert!(matches!(response, AdmissionResponse::Admitted(_)));
+    assert_matches!(response, AdmissionResponse::Admitted(_));
     member.shutdown().await;
 }
 

@@ -1,5 +1,7 @@
 //! Tests of cancelled and refused joins, a changed cluster name, shutdown and restart.
 
+use std::assert_matches;
+
 use quorate_model::cluster::member::Roles;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
@@ -41,10 +43,10 @@ async fn unpromoted_node_can_leave_an_unreachable_cluster() {
     let message = wait_for_outcome(&node).await.unwrap();
     assert_contains(message, "no core of the cluster is reachable");
     assert_eq!(node.phase(), Phase::Removed);
-    assert!(matches!(
+    assert_matches!(
         joiner.stored_identity().state,
         MembershipState::Removed { .. }
-    ));
+    );
     // Having left, the node can form a new cluster.
     node.init().await.unwrap();
     node.shutdown().await;

@@ -1,6 +1,7 @@
 //! Tests which requests a core accepts from a replicant. A raw transport stands in for the
 //! replicant, so that it can break the rules.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -179,10 +180,10 @@ async fn replicant_cannot_impersonate_nodes_or_send_core_commands() {
     }
     let malformed = fixture.call(Service::Feed, b"not a request".to_vec()).await;
     let malformed = FeedResponse::decode(&malformed).unwrap();
-    assert!(matches!(
+    assert_matches!(
         malformed,
         FeedResponse::Refused(FeedRefusal::Malformed { .. })
-    ));
+    );
     assert_eq!(member_names(&fixture.member).len(), 2);
     fixture.stop().await;
 }
@@ -440,7 +441,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
     };
     let subscribe = subscribe(&client, session.epoch, "wanted/#");
     let outcome = fixture.commit(3, subscribe).await;
-    assert!(matches!(outcome.replies[..], [Reply::Subscribed { .. }]));
+    assert_matches!(outcome.replies[..], [Reply::Subscribed { .. }]);
     let since = outcome.revision;
     let propose_to_log = async |node, sequence, command: ShardCommand| {
         let request = request(node, 1, sequence, command);
@@ -520,10 +521,10 @@ async fn replicant_has_limited_access_to_the_message_log() {
     let topics = batch.messages.messages().map(|message| message.topic);
     assert!(topics.eq(["wanted/2"]));
     for request in [catch_up(vec![unowned]), LogRequest::Size { shard: 0 }] {
-        assert!(matches!(
+        assert_matches!(
             fixture.call_log(request).await,
             LogResponse::Refused(FeedRefusal::NotAllowed { .. })
-        ));
+        );
     }
     fixture.stop().await;
 }

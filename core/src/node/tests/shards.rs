@@ -1,5 +1,6 @@
 //! Tests of the message log as cores join, leave, restart and run out of disk space.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -103,7 +104,7 @@ async fn commit(shard: &Shard, command: ShardCommand) -> Vec<ShardReply> {
 
 async fn write(shard: &Shard, topics: &[impl AsRef<str>]) {
     let replies = commit(shard, append_command(topics)).await;
-    assert!(matches!(replies[..], [ShardReply::Appended { .. }]));
+    assert_matches!(replies[..], [ShardReply::Appended { .. }]);
 }
 
 /// Writes `count` entries of four large messages each.

@@ -2,6 +2,7 @@
 //! 1 is supported, and the encoder must still produce them byte for byte.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use std::assert_matches;
 use std::path::PathBuf;
 
 use quorate_faults::assert_every_variant;
@@ -227,7 +228,7 @@ fn oversized_or_newer_messages_are_rejected() {
     let encoded = append().encode();
     let limit = encoded.len() - 1;
     let refusal = PeerRequest::decode(&encoded, limit).unwrap_err();
-    assert!(matches!(refusal, Refusal::TooLarge { .. }));
+    assert_matches!(refusal, Refusal::TooLarge { .. });
     // `QPRQ` is the magic number of a request frame, and 2 is a future format version.
     let newer_format = quorate_model::protocol::frame::Format::new(*b"QPRQ", 2);
     let newer_frame = quorate_model::protocol::frame::encode_raw(newer_format, &[]);

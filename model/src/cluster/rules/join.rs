@@ -148,6 +148,8 @@ fn check_unchanged(member: &Member, candidate: &Candidate) -> Result<(), JoinRef
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::ids::Incarnation;
     use crate::samples::{candidate, core, member, named, replicant};
@@ -164,7 +166,7 @@ mod tests {
         assert_eq!(check(&members, &core(3)), Ok(None));
         assert_eq!(check(&members, &core(2)), Ok(None));
         let removed = check_join(members.iter(), true, &core(3), NOW);
-        assert!(matches!(removed, Err(JoinRefusal::Removed { .. })));
+        assert_matches!(removed, Err(JoinRefusal::Removed { .. }));
         let name_taken = check(&members, &named("core2@h", core(3))).unwrap_err();
         assert_eq!(
             name_taken.to_string(),
@@ -235,7 +237,7 @@ then join again to be admitted as a new node"
         }
         assert_eq!(check(&members, &core(1)), Ok(None));
         let result = check(&members, &named("core2@h", core(3)));
-        assert!(matches!(result, Err(JoinRefusal::NameTaken { .. })));
+        assert_matches!(result, Err(JoinRefusal::NameTaken { .. }));
     }
 
     #[test]

@@ -262,9 +262,5 @@ fn make_room_for(record: &AuditRecord, log: &mut Table<TenantAuditLog>) {
 }
 
 fn truncated(text: &str) -> String {
-    let mut end = text.len().min(MAX_AUDIT_TEXT_BYTES);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text[..end].to_owned()
+    text[..text.floor_char_boundary(MAX_AUDIT_TEXT_BYTES)].to_owned()
 }

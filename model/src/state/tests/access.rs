@@ -1,5 +1,7 @@
 //! Tests of users, ACL rules and imports, and of the ownership of client IDs by principals.
 
+use std::assert_matches;
+
 use super::*;
 use crate::access::command::{
     AccessCommand, AccessRejection, Edit, IMPORT_IDLE_TIMEOUT_MS, ImportId,
@@ -733,10 +735,7 @@ fn transferred_session_is_resumed_only_by_its_new_user() {
     cluster.accepts(leave_session("a", first.epoch, Some(60)));
 
     let applied = cluster.effects(2, transfer("a", "bob"));
-    assert!(matches!(
-        applied.notices[..],
-        [(_, Notice::TakenOver { .. })]
-    ));
+    assert_matches!(applied.notices[..], [(_, Notice::TakenOver { .. })]);
     cluster.accepts(drop_sessions("ann"));
     cluster.rejects(
         claim_session("a", session_as("ann", None)),
@@ -756,10 +755,7 @@ fn transferred_session_outlives_the_old_connection_however_that_ends() {
         cluster.run(subscribe("a", epoch, "t", QoS::AtLeastOnce));
 
         let applied = cluster.effects(2, transfer("a", "bob"));
-        assert!(matches!(
-            applied.notices[..],
-            [(_, Notice::HandoverRequested { .. })]
-        ));
+        assert_matches!(applied.notices[..], [(_, Notice::HandoverRequested { .. })]);
         assert_eq!(cluster.snapshot_round_trip().session_count(), 1);
         let reconnect = claim_session("a", session_as("ann", Some(epoch)));
         cluster.rejects(reconnect, &Rejection::UserMismatch);

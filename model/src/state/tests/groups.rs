@@ -1,5 +1,7 @@
 //! Tests of shared subscription groups.
 
+use std::assert_matches;
+
 use super::*;
 use crate::access::command::{AccessCommand, Edit};
 use crate::access::{TenantEdit, TenantName, TenantSettings};
@@ -12,7 +14,7 @@ const GROUP: &str = "$share/g/t";
 fn add_subscriber(cluster: &mut TestCluster, name: &str, qos: QoS) -> Epoch {
     let epoch = cluster.grant(1, name, session(None, 60)).epoch;
     let subscribed = cluster.run(subscribe(name, epoch, GROUP, qos));
-    assert!(matches!(subscribed, Reply::Subscribed { .. }));
+    assert_matches!(subscribed, Reply::Subscribed { .. });
     epoch
 }
 
@@ -213,7 +215,7 @@ fn sessions_and_groups_are_listed_only_in_their_tenant() {
             };
             request.subscription.filter = TopicFilter::in_tenant(tenant, group).unwrap();
             let reply = cluster.run(Command::Subscribe { client, request });
-            assert!(matches!(reply, Reply::Subscribed { .. }));
+            assert_matches!(reply, Reply::Subscribed { .. });
         }
     }
     let sessions = cluster.state.sessions_snapshot();

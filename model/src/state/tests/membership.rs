@@ -1,6 +1,8 @@
 //! Tests of membership commands in the cluster state machine: joining, leaving and the
 //! event log.
 
+use std::assert_matches;
+
 use super::*;
 use crate::cluster::candidate::JoinCredential;
 use crate::limits::{MAX_CORES, MAX_EVENTS};
@@ -247,7 +249,7 @@ fn events_of_one_entry_keep_their_order() {
     let mut cluster = TestCluster::formed();
     let request = cluster.request(1, 1, vec![join(core(3)), remove(3), join(core(4))]);
     let applied = cluster.apply(vec![request]);
-    assert!(matches!(applied.changes[1], Change::MemberRemoved { .. }));
+    assert_matches!(applied.changes[1], Change::MemberRemoved { .. });
     let expected = [
         "core1: core3@h joined as core using cookie",
         "core1: core3@h was removed",

@@ -1,5 +1,7 @@
 //! Tests of join tokens and certificate authority (CA) rotation in the cluster state machine.
 
+use std::assert_matches;
+
 use super::*;
 use crate::cluster::authority::SecretKey;
 use crate::cluster::candidate::{Candidate, JoinCredential};
@@ -70,10 +72,10 @@ fn core_token_is_single_use() {
     cluster.rejects(join_with_token(7, replicant(9)), &wrong_role);
     // A refused join leaves the token unused.
     let reply = cluster.run(join_with_token(7, named("core1@h", core(3))));
-    assert!(matches!(
+    assert_matches!(
         reply,
         Reply::Rejected(Rejection::Join(JoinRefusal::NameTaken { .. }))
-    ));
+    );
     assert_eq!(cluster.token(7), Some(&expected));
 
     cluster.accepts(join_with_token(7, core(3)));

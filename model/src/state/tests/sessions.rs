@@ -1,5 +1,6 @@
 //! Tests of persistent sessions: takeover by another node, expiry and subscriptions.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
@@ -100,10 +101,7 @@ fn session_resumes_on_another_node() {
     // A checkpoint from the previous owner is rejected.
     cluster.start(1, 2);
     let stale_reply = cluster.execute(1, 2, commit_cursors("a", epoch, vec![cursor(0, 99, &[])]));
-    assert!(matches!(
-        stale_reply,
-        Reply::Rejected(Rejection::ClaimLost { .. })
-    ));
+    assert_matches!(stale_reply, Reply::Rejected(Rejection::ClaimLost { .. }));
 
     // The subscriptions are not sent to a node that still has the session in memory.
     let third = cluster.grant(2, "a", local_session(Some(second.epoch)));
@@ -149,7 +147,7 @@ fn session_ends_on_expiry_clean_start_or_plain_claim() {
     let applied = cluster.effects(2, Command::ExpireSessions);
     assert_eq!(cluster.state.session_count(), 0);
     // The owner is told to drop the client.
-    assert!(matches!(applied.notices[..], [(_, Notice::Kicked { .. })]));
+    assert_matches!(applied.notices[..], [(_, Notice::Kicked { .. })]);
     assert_eq!(cluster.owner_of("a"), None);
 
     // A claim with expiry 0 still resumes the existing session. That session then ends with its
@@ -161,7 +159,7 @@ fn session_ends_on_expiry_clean_start_or_plain_claim() {
     assert_eq!((grant.previous_epoch, grant.subscriptions.len()), (None, 0));
     // With expiry 0 and no session to resume, no session is created.
     let claimed = cluster.execute(2, 1, claim_session("b", session(None, 0)));
-    assert!(matches!(claimed, Reply::Claimed { .. }));
+    assert_matches!(claimed, Reply::Claimed { .. });
     assert_eq!(cluster.state.session_count(), 1);
 
     // A session also starts to expire when its owner goes down. Once expired, it cannot be resumed,

@@ -1,6 +1,8 @@
 //! Tests of wills in the cluster state machine: a will stays until it has been published, and only
 //! one live node may publish it.
 
+use std::assert_matches;
+
 use super::*;
 use crate::limits::MAX_CLAIM_BYTES;
 use crate::session::will::{Will, WillId};
@@ -87,13 +89,10 @@ fn claim_waits_for_a_will_that_another_node_has_taken() {
     // Once the publisher is down, the claiming node is offered the will at once.
     cluster.execute(2, 1, member_down(1, 1));
     let notices = cluster.effects(2, claim("c", None)).notices;
-    assert!(matches!(notices[..], [(_, Notice::WillDue { .. })]));
+    assert_matches!(notices[..], [(_, Notice::WillDue { .. })]);
     cluster.execute(2, 1, take_will("c", claimed));
     let notices = cluster.effects(2, remove_will("c", claimed)).notices;
-    assert!(matches!(
-        notices[..],
-        [(_, Notice::HandoverComplete { .. })]
-    ));
+    assert_matches!(notices[..], [(_, Notice::HandoverComplete { .. })]);
     granted_epoch(&cluster.execute(2, 1, claim("c", None)));
 }
 
@@ -136,7 +135,7 @@ fn next_owner_inherits_the_will() {
     let reply = cluster.execute(2, 1, claim("c", Some(granted_epoch(&inherited))));
     assert_eq!(inherited_will(&reply), &will("y", 0));
     let last = cluster.execute(2, 1, claim("c", Some(granted_epoch(&reply))));
-    assert!(matches!(last, Reply::Claimed { .. }));
+    assert_matches!(last, Reply::Claimed { .. });
 }
 
 #[test]
@@ -205,14 +204,14 @@ fn inherited_will_bytes_per_request_are_limited() {
     }
     let claims = names.map(|name| claim(name, Some(claimed))).to_vec();
     let replies = cluster.submit(2, 1, claims).unwrap().replies;
-    assert!(matches!(replies[0], Reply::ClaimedWithPreviousWill { .. }));
+    assert_matches!(replies[0], Reply::ClaimedWithPreviousWill { .. });
     // The claims over the limit get `ClaimLost`, the rejection for an outdated epoch, because it
     // makes the node retry. The epoch that it reports is unchanged.
     let current = Some(claimed);
     let claim_lost = Reply::Rejected(Rejection::ClaimLost { current });
     assert_eq!(replies[1..], [claim_lost.clone(), claim_lost]);
     let reply = cluster.execute(2, 1, claim("b", Some(claimed)));
-    assert!(matches!(reply, Reply::ClaimedWithPreviousWill { .. }));
+    assert_matches!(reply, Reply::ClaimedWithPreviousWill { .. });
 }
 
 #[test]

@@ -26,7 +26,7 @@ const ROOT: u32 = 0;
 const NONE: u32 = u32::MAX;
 
 /// The nodes that match a topic's levels so far. Allocates only when there are unusually many.
-type Frontier = SmallVec<[u32; 24]>;
+type Frontier = SmallVec<u32, 24>;
 
 pub(super) struct WildcardTrie<V> {
     hashing: Hashing,

@@ -40,7 +40,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Timeout for a backup or recovery, which copies all data.
-const COPY_TIMEOUT: Duration = Duration::from_secs(12 * 60 * 60);
+const COPY_TIMEOUT: Duration = Duration::from_hours(12);
 /// The longest pause in a download.
 const STALL_TIMEOUT: Duration = Duration::from_secs(150);
 const JSON: &str = "application/json";

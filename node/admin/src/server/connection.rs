@@ -1,6 +1,5 @@
 //! Serves one HTTP connection to the admin API, with limits on its buffer size and lifetime.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -27,7 +26,7 @@ const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONNECTION_AGE: Duration = Duration::from_secs(300);
 
 /// Time that the last request of an authenticated connection has to finish. It may be a backup.
-const LAST_REQUEST_TIMEOUT: Duration = Duration::from_secs(12 * 60 * 60);
+const LAST_REQUEST_TIMEOUT: Duration = Duration::from_hours(12);
 
 /// The same for any other connection, and for all of them when the server shuts down.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,7 +72,7 @@ impl Connection {
             let peer = peer.clone();
             let mut request = request.map(Body::new);
             request.extensions_mut().insert(trust.clone());
-            async move { Ok::<_, Infallible>(service.respond(peer, request).await) }
+            async move { Ok::<_, !>(service.respond(peer, request).await) }
         });
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())

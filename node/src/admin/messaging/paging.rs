@@ -87,8 +87,7 @@ fn to_cursor(key: &str) -> String {
     if key.len() <= MAX_KEY_BYTES {
         return key.to_owned();
     }
-    let end = (0..=MAX_KEY_BYTES).rfind(|end| key.is_char_boundary(*end));
-    let prefix = &key[..end.unwrap_or_default()];
+    let prefix = &key[..key.floor_char_boundary(MAX_KEY_BYTES)];
     let hash = digest(&SHA256, key.as_bytes());
     let digits = HEXLOWER.encode(&hash.as_ref()[..HASH_BYTES]);
     format!("{prefix}{HASH_SEPARATOR}{digits}")

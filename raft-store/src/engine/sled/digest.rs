@@ -156,6 +156,8 @@ fn hash_pair(tree: Tree, key: &[u8], value: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -181,6 +183,6 @@ mod tests {
 
         // Simulate the loss of an older write while the later ones survive.
         meta.insert("vote", "1").unwrap();
-        assert!(matches!(recover(), Err(StoreError::Corrupt { .. })));
+        assert_matches!(recover(), Err(StoreError::Corrupt { .. }));
     }
 }

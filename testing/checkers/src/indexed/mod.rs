@@ -422,7 +422,7 @@ impl IndexedHistory {
                     && !sent.is_last_transmission_acknowledged()
                 {
                     // A QoS 0 publish completes without an acknowledgement from the broker.
-                    sent.acknowledged_at = Some(at).filter(|_| sent.message.qos > 0);
+                    sent.acknowledged_at = (sent.message.qos > 0).then_some(at);
                     sent.acknowledgement_sequence = self.operations_succeeded;
                 }
             }

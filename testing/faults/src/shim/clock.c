@@ -13,32 +13,34 @@
 #include <time.h>
 #include <unistd.h>
 
+static constexpr int64_t SECOND_NS = 1'000'000'000;
+
 static const volatile int64_t *offset_ns;
 static int (*real_clock_gettime)(clockid_t, struct timespec *);
 
-__attribute__((constructor)) static void init(void) {
-    real_clock_gettime = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
+[[gnu::constructor]] static void init() {
+    real_clock_gettime = (typeof(real_clock_gettime))dlsym(RTLD_NEXT, "clock_gettime");
     const char *path = getenv("CLOCK_OFFSET");
-    if (path == NULL) return;
+    if (path == nullptr) return;
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0) return;
-    void *page = mmap(NULL, sizeof *offset_ns, PROT_READ, MAP_SHARED, fd, 0);
+    void *page = mmap(nullptr, sizeof *offset_ns, PROT_READ, MAP_SHARED, fd, 0);
     close(fd);
     if (page != MAP_FAILED) offset_ns = page;
 }
 
 int clock_gettime(clockid_t clock, struct timespec *now) {
-    if (real_clock_gettime == NULL) init();
+    if (real_clock_gettime == nullptr) init();
     int result = real_clock_gettime(clock, now);
-    if (result == 0 && offset_ns != NULL &&
+    if (result == 0 && offset_ns != nullptr &&
         (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE)) {
-        int64_t nanoseconds = now->tv_nsec + *offset_ns % 1000000000;
-        now->tv_sec += *offset_ns / 1000000000;
+        int64_t nanoseconds = now->tv_nsec + *offset_ns % SECOND_NS;
+        now->tv_sec += *offset_ns / SECOND_NS;
         if (nanoseconds < 0) {
-            nanoseconds += 1000000000;
+            nanoseconds += SECOND_NS;
             now->tv_sec -= 1;
-        } else if (nanoseconds >= 1000000000) {
-            nanoseconds -= 1000000000;
+        } else if (nanoseconds >= SECOND_NS) {
+            nanoseconds -= SECOND_NS;
             now->tv_sec += 1;
         }
         now->tv_nsec = nanoseconds;
@@ -46,8 +48,7 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
     return result;
 }
 
-int gettimeofday(struct timeval *restrict now, void *restrict zone) {
-    (void)zone;
+int gettimeofday(struct timeval *restrict now, [[maybe_unused]] void *restrict zone) {
     struct timespec precise;
     int result = clock_gettime(CLOCK_REALTIME, &precise);
     now->tv_sec = precise.tv_sec;
@@ -58,6 +59,6 @@ int gettimeofday(struct timeval *restrict now, void *restrict zone) {
 time_t time(time_t *seconds) {
     struct timespec now;
     clock_gettime(CLOCK_REALTIME, &now);
-    if (seconds != NULL) *seconds = now.tv_sec;
+    if (seconds != nullptr) *seconds = now.tv_sec;
     return now.tv_sec;
 }

@@ -29,10 +29,10 @@ enum fault { NONE, EIO_ALL, EIO_SYNC, FULL, NO_SYNC, SLOW };
 
 static enum fault current_fault(int *milliseconds) {
     const char *path = getenv("DISK_FAULT_CONTROL");
-    if (path == NULL) return NONE;
+    if (path == nullptr) return NONE;
     int control_fd = open(path, O_RDONLY | O_CLOEXEC);
     if (control_fd < 0) return NONE;
-    char text[64] = {0};
+    char text[64] = {};
     ssize_t length = read(control_fd, text, sizeof text - 1);
     close(control_fd);
     if (length <= 0) return NONE;
@@ -44,9 +44,9 @@ static enum fault current_fault(int *milliseconds) {
     return NONE;
 }
 
-#define REAL(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
+#define REAL(name) ((typeof(&name))dlsym(RTLD_NEXT, #name))
 
-static void count_injection(void) {
+static void count_injection() {
     char path[4096];
     snprintf(path, sizeof path, "%s.struck", getenv("DISK_FAULT_CONTROL"));
     int counter_fd = open(path, O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0600);
@@ -56,46 +56,46 @@ static void count_injection(void) {
     close(counter_fd);
 }
 
-static int is_in_target_dir(int fd) {
+static bool is_in_target_dir(int fd) {
     const char *target_dir = getenv("DISK_FAULT_BELOW");
-    if (target_dir == NULL) return 0;
+    if (target_dir == nullptr) return false;
     char link[64], path[4096];
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
     ssize_t length = readlink(link, path, sizeof path - 1);
-    if (length < 0) return 0;
+    if (length < 0) return false;
     path[length] = 0;
     size_t prefix_length = strlen(target_dir);
-    if (strncmp(path, target_dir, prefix_length) != 0) return 0;
+    if (strncmp(path, target_dir, prefix_length) != 0) return false;
     return path[prefix_length] == '/' || path[prefix_length] == 0;
 }
 
-/* Applies the active fault, which may sleep. Returns 1 with errno set if the call must fail. */
-static int inject_fault(int fd, int is_sync) {
+/* Applies the active fault, which may sleep. Returns true with errno set if the call must fail. */
+static bool inject_fault(int fd, bool is_sync) {
     int saved_errno = errno, milliseconds = 0;
     enum fault fault = is_in_target_dir(fd) ? current_fault(&milliseconds) : NONE;
-    int is_affected = fault == EIO_ALL || (fault != NONE && is_sync == (fault != FULL));
+    bool is_affected = fault == EIO_ALL || (fault != NONE && is_sync == (fault != FULL));
     if (is_affected) count_injection();
     if (fault == SLOW && is_sync) {
-        struct timespec delay = {milliseconds / 1000, (milliseconds % 1000) * 1000000L};
-        nanosleep(&delay, NULL);
+        struct timespec delay = {milliseconds / 1000, (milliseconds % 1000) * 1'000'000L};
+        nanosleep(&delay, nullptr);
     }
     errno = saved_errno;
     if (fault == EIO_ALL || (fault == EIO_SYNC && is_sync)) {
         errno = EIO;
-        return 1;
+        return true;
     }
     if (fault == FULL && !is_sync) {
         errno = ENOSPC;
-        return 1;
+        return true;
     }
-    return 0;
+    return false;
 }
 
 /* With O_DSYNC every write is also a sync, so sync faults apply too. */
-static int inject_write_fault(int fd) {
+static bool inject_write_fault(int fd) {
     int saved_errno = errno, flags = fcntl(fd, F_GETFL);
     errno = saved_errno;
-    return inject_fault(fd, 0) || (flags >= 0 && flags & O_DSYNC && inject_fault(fd, 1));
+    return inject_fault(fd, false) || (flags >= 0 && flags & O_DSYNC && inject_fault(fd, true));
 }
 
 ssize_t write(int fd, const void *bytes, size_t length) {
@@ -114,23 +114,23 @@ ssize_t writev(int fd, const struct iovec *buffers, int count) {
     return inject_write_fault(fd) ? -1 : REAL(writev)(fd, buffers, count);
 }
 
-static int skips_syncs(int fd) {
+static bool skips_syncs(int fd) {
     int saved_errno = errno, milliseconds;
-    int skips = is_in_target_dir(fd) && current_fault(&milliseconds) == NO_SYNC;
+    bool skips = is_in_target_dir(fd) && current_fault(&milliseconds) == NO_SYNC;
     errno = saved_errno;
     return skips;
 }
 
 int fsync(int fd) {
-    if (inject_fault(fd, 1)) return -1;
+    if (inject_fault(fd, true)) return -1;
     return skips_syncs(fd) ? 0 : REAL(fsync)(fd);
 }
 
 int fdatasync(int fd) {
-    if (inject_fault(fd, 1)) return -1;
+    if (inject_fault(fd, true)) return -1;
     return skips_syncs(fd) ? 0 : REAL(fdatasync)(fd);
 }
 
 int sync_file_range(int fd, off64_t offset, off64_t length, unsigned int flags) {
-    return inject_fault(fd, 1) ? -1 : REAL(sync_file_range)(fd, offset, length, flags);
+    return inject_fault(fd, true) ? -1 : REAL(sync_file_range)(fd, offset, length, flags);
 }

@@ -2,7 +2,6 @@
 //! over TLS, checks the bearer token and can simulate RBAC denials and failures.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -164,7 +163,7 @@ async fn serve(
 async fn handle_request(
     request: Request<Incoming>,
     state: Arc<Mutex<ApiState>>,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+) -> Result<Response<Full<Bytes>>, !> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     let delay = state.lock().unwrap().delay;

@@ -22,7 +22,7 @@ use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 use super::ledger::{Ledger, Route};
 use super::topics::Topics;

@@ -1,6 +1,5 @@
 //! A child process of the `fleet` scenario, which runs each phase when its parent says so.
 
-use std::convert::Infallible;
 use std::io::{self, Write};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
@@ -28,7 +27,7 @@ struct Worker {
 }
 
 /// Returns only on failure. Otherwise, the process exits when its stdin closes.
-pub(super) fn run(options: &Fleet, target: &Target, index: usize) -> Result<Infallible> {
+pub(super) fn run(options: &Fleet, target: &Target, index: usize) -> Result<!> {
     let share = options.share(index);
     let clients = Clients::new(options, target, share.clone())?;
     raise_fd_limit(clients.max_connections())?;

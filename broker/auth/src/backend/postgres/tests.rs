@@ -1,5 +1,7 @@
 //! Tests that need no server. `testing/e2e/tests/test_postgres_logins.py` has the others.
 
+use std::assert_matches;
+
 use quorate_conf::{HashAlgorithm, Pbkdf2Mac, SaltPosition};
 use quorate_model::access::{Action, Permission, RuleTopic};
 use quorate_model::retained::QoS;
@@ -250,5 +252,5 @@ fn tenant_column_may_be_missing_but_not_empty() {
         ..config()
     };
     let with_foreign_rules = tenant_of(&rules_by_tenant, "\"acme\"");
-    assert!(matches!(with_foreign_rules, Err(Refusal::InvalidRow(_))));
+    assert_matches!(with_foreign_rules, Err(Refusal::InvalidRow(_)));
 }

@@ -10,7 +10,6 @@ mod events;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -127,7 +126,7 @@ impl Births {
         store: &dyn BirthStore,
         log: &SinkLog,
         sink: &Object,
-    ) -> Infallible {
+    ) -> ! {
         loop {
             if let Err(error) = self.follow_once(store, log, sink).await {
                 tracing::debug!(error = error.reason, "failed to read a paused sink");

@@ -590,8 +590,8 @@ async fn paused_sink_with_a_retried_message_reads_once_a_second() {
     host.shard.lock().has_retries = true;
     let log = SinkLog::new(host.clone());
     tokio::select! {
-        never = rig.worker.follow(&cores, &log, &rig.sink) => match never {},
-        never = log.run() => match never {},
+        never = rig.worker.follow(&cores, &log, &rig.sink) => never,
+        never = log.run() => never,
         () = tokio::time::sleep(Duration::from_secs(10)) => {}
     }
     let reads = host.shard.lock().reads;

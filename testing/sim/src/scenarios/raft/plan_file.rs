@@ -149,7 +149,7 @@ fn parse_fault(from: &str, to: &str, name: &str, args: &[&str]) -> Result<Fault>
         .map(|arg| arg.parse())
         .collect::<Result<_, _>>()?;
     let unsigned_args: Vec<u64> = args.iter().map(|arg| *arg as u64).collect();
-    let pairs = || unsigned_args.chunks_exact(2).map(|pair| (pair[0], pair[1]));
+    let pairs = || unsigned_args.as_chunks().0.iter().map(|&[a, b]| (a, b));
     let kind = match (name, &unsigned_args[..]) {
         ("kill", _) => FaultKind::Kill(unsigned_args),
         ("power-loss", _) => FaultKind::PowerLoss(unsigned_args),

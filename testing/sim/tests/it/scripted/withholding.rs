@@ -1,5 +1,7 @@
 //! Messages that are withheld from a persistent session survive the failure of any node.
 
+use std::assert_matches;
+
 use quorate_model::access::command::{AccessCommand, Edit};
 use quorate_model::access::{Action, Permission};
 use quorate_model::ids::TenantId;
@@ -80,7 +82,7 @@ fn withheld_qos_2_message_survives_an_interrupted_release_of_its_packet_id() {
 
         add_rule(sim, Permission::Deny, Action::Subscribe, "secret");
         let mut subscriber = sim.connect_persistent(3, "subscriber");
-        assert!(matches!(subscriber.receive().packet(), Packet::PubRel(_)));
+        assert_matches!(subscriber.receive().packet(), Packet::PubRel(_));
         sim.sleep(2 * SETTLE_MS);
         subscriber.disconnect();
 
