@@ -13,11 +13,15 @@ use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::thread;
+use std::time::{Duration, Instant};
 
-use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// Bounds the cost of a write. A broker has no more reactors than this.
 const MAX_ASSIGNABLE_SHARDS: usize = 64;
+/// How often a writer hands the lock to the threads that wait. Otherwise one that writes in a loop
+/// takes it again before they are awake. Doing so each time would make each write wait for them.
+const HANDOFF_INTERVAL: Duration = Duration::from_micros(500);
 
 /// One per CPU, in addition to shard 0.
 static ASSIGNABLE_SHARDS: LazyLock<usize> = LazyLock::new(|| {
@@ -39,6 +43,7 @@ pub fn assign_shard(reader: usize) {
 pub struct ShardedLock<T> {
     shards: Box<[Shard<T>]>,
     is_poisoned: AtomicBool,
+    handed_off_at: Mutex<Instant>,
 }
 
 /// A reference to the value. A writer takes it from all shards but the first, which makes that one
@@ -50,9 +55,8 @@ pub type ReadGuard<'a, T> = MappedRwLockReadGuard<'a, T>;
 
 #[must_use]
 pub struct WriteGuard<'a, T> {
-    first: RwLockWriteGuard<'a, Option<Arc<T>>>,
-    others: Vec<RwLockWriteGuard<'a, Option<Arc<T>>>>,
-    is_poisoned: &'a AtomicBool,
+    lock: &'a ShardedLock<T>,
+    shards: Vec<RwLockWriteGuard<'a, Option<Arc<T>>>>,
 }
 
 impl<T> ShardedLock<T> {
@@ -62,6 +66,7 @@ impl<T> ShardedLock<T> {
         Self {
             shards: (0..=*ASSIGNABLE_SHARDS).map(new_shard).collect(),
             is_poisoned: AtomicBool::new(false),
+            handed_off_at: Mutex::new(Instant::now()),
         }
     }
 
@@ -71,17 +76,21 @@ impl<T> ShardedLock<T> {
     }
 
     pub fn write(&self) -> WriteGuard<'_, T> {
-        let first = self.shards[0].0.write();
-        let others = self.shards[1..].iter().map(|shard| {
-            let mut guard = shard.0.write();
-            *guard = None;
-            guard
-        });
-        WriteGuard {
-            first,
-            others: others.collect(),
-            is_poisoned: &self.is_poisoned,
+        let mut shards = Vec::from_iter(self.shards.iter().map(|shard| shard.0.write()));
+        for shard in &mut shards[1..] {
+            **shard = None;
         }
+        WriteGuard { lock: self, shards }
+    }
+
+    fn claim_handoff(&self) -> bool {
+        let now = Instant::now();
+        let mut latest = self.handed_off_at.lock();
+        let is_due = now.duration_since(*latest) >= HANDOFF_INTERVAL;
+        if is_due {
+            *latest = now;
+        }
+        is_due
     }
 
     /// Whether a writer has panicked. The lock remains usable.
@@ -107,13 +116,13 @@ impl<T> Deref for WriteGuard<'_, T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        shard_value(&self.first)
+        shard_value(&self.shards[0])
     }
 }
 
 impl<T> DerefMut for WriteGuard<'_, T> {
     fn deref_mut(&mut self) -> &mut T {
-        let Some(value) = self.first.as_mut().and_then(Arc::get_mut) else {
+        let Some(value) = self.shards[0].as_mut().and_then(Arc::get_mut) else {
             panic!("a writer does not have the only reference to the value");
         };
         value
@@ -123,10 +132,17 @@ impl<T> DerefMut for WriteGuard<'_, T> {
 impl<T> Drop for WriteGuard<'_, T> {
     fn drop(&mut self) {
         if thread::panicking() {
-            self.is_poisoned.store(true, Ordering::Relaxed);
+            self.lock.is_poisoned.store(true, Ordering::Relaxed);
         }
-        for shard in &mut self.others {
-            Option::clone_from(shard, &self.first);
+        if let [first, others @ ..] = &mut *self.shards {
+            for shard in others {
+                Option::clone_from(shard, first);
+            }
+        }
+        if self.lock.claim_handoff() {
+            self.shards
+                .drain(..)
+                .for_each(RwLockWriteGuard::unlock_fair);
         }
     }
 }
@@ -157,6 +173,33 @@ mod tests {
         });
         assert_eq!(lock.read().0, THREADS * WRITES);
         assert!(!lock.is_poisoned());
+    }
+
+    #[test]
+    fn writer_in_a_loop_does_not_starve_a_reader() {
+        const MAX_WRITES: usize = 20_000;
+        let lock = &ShardedLock::new(0_usize);
+        thread::scope(|scope| {
+            let reader = scope.spawn(|| {
+                let mut seen = 0;
+                for _ in 0..100 {
+                    let previous = seen;
+                    while seen == previous && seen < MAX_WRITES {
+                        seen = *lock.read();
+                    }
+                }
+                seen
+            });
+            for count in 1..=MAX_WRITES {
+                if reader.is_finished() {
+                    break;
+                }
+                let mut value = lock.write();
+                *value = count;
+                thread::sleep(Duration::from_millis(1));
+            }
+            assert!(reader.join().unwrap() < MAX_WRITES);
+        });
     }
 
     #[test]

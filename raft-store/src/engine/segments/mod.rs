@@ -39,7 +39,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::engine::disk;
 use crate::engine::segments::index::Key;
@@ -134,7 +134,11 @@ impl SegmentEngine {
         if let Some(error) = self.failure.get() {
             return Err(error.clone());
         }
-        operation(&mut state).map_err(|error| self.failure.get_or_init(|| error).clone())
+        let result = operation(&mut state);
+        let result = result.map_err(|error| self.failure.get_or_init(|| error).clone());
+        // Otherwise the next write would take the lock before the waiting readers are awake.
+        MutexGuard::unlock_fair(state);
+        result
     }
 
     /// Reads the values of `keys`, omitting any key that was removed in the meantime. The reads
