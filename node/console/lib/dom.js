@@ -13,10 +13,10 @@ import { present } from './assert.js';
 
 /**
  * @typedef {object} Handlers
- * @property {?(event: MouseEvent & {target: Element, currentTarget: Element}) => void} [onclick]
+ * @property {((event: MouseEvent & {target: Element, currentTarget: Element}) => void) | null} [onclick]
  * @property {(event: KeyboardEvent & {currentTarget: Element}) => void} [onkeydown]
  * @property {(event: PointerEvent) => void} [onpointermove]
- * @property {?(event: ControlEvent) => void} [oninput]
+ * @property {((event: ControlEvent) => void) | null} [oninput]
  * @property {(event: ControlEvent) => void} [onchange]
  * @property {(event: Event) => void} [oncancel]
  */

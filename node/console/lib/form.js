@@ -53,7 +53,7 @@ let nextId = 0;
 
 /**
  * @param {string} label
- * @param {?() => void} onclick
+ * @param {(() => void) | null} onclick
  * @param {ButtonOptions} [options]
  */
 export function button(label, onclick, options = {}) {
