@@ -35,6 +35,9 @@ pub struct BrokerConfig {
     /// The bytes of memory that the node may use, if known.
     pub memory_limit: Option<u64>,
     pub slices: Slices,
+    /// The work of a turn up to which connections that are about to end handle their input in one
+    /// go. A limit for each would be multiplied by the takeovers that one client can cause.
+    pub last_input_work: usize,
 }
 
 /// How much of a task that concerns many clients a reactor does in one turn. Each default takes
@@ -93,6 +96,8 @@ impl BrokerConfig {
             max_descriptors: None,
             memory_limit: None,
             slices: Slices::default(),
+            // The budget of eight turns.
+            last_input_work: 1 << 20,
         }
     }
 

@@ -117,7 +117,12 @@ impl Fixture {
         let shared = shared();
         let now = MonotonicTime::from_millis(1);
         Self {
-            turn: Turn::new(ReactorNumber::new(0), now, Arc::clone(&shared.proposals)),
+            turn: Turn::new(
+                ReactorNumber::new(0),
+                now,
+                Arc::clone(&shared.proposals),
+                shared.config.last_input_work,
+            ),
             sessions: Sessions::new(7, &shared.limits.get(), Arc::clone(&shared.tracer)),
             connections: Connections::new(
                 Poll::new().unwrap().registry().try_clone().unwrap(),

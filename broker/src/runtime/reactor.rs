@@ -171,7 +171,12 @@ impl Reactor {
     pub(crate) fn new(number: ReactorNumber, poll: Poll, shared: Arc<Shared>) -> io::Result<Self> {
         let config = &shared.config;
         Ok(Self {
-            turn: Turn::new(number, shared.clock.now(), Arc::clone(&shared.proposals)),
+            turn: Turn::new(
+                number,
+                shared.clock.now(),
+                Arc::clone(&shared.proposals),
+                shared.config.last_input_work,
+            ),
             connections: Connections::new(
                 poll.registry().try_clone()?,
                 config,

@@ -158,7 +158,11 @@ fn burst_with_a_large_fan_out_is_delivered_in_order() {
 #[test]
 fn takeover_handles_a_bounded_part_of_a_flood_and_still_finds_its_disconnect() {
     const FLOOD: usize = 6_000;
-    let broker = single_reactor();
+    let broker = TestBroker::with_config(|config| {
+        config.broker.threads = NonZeroU16::new(1);
+        // The default would take a debug build longer than the successor waits for its CONNACK.
+        config.last_input_work = 10_000;
+    });
     let mut observer = broker.subscriber(Version::V5, "observer", "t", QoS::AtMostOnce);
     let mut watcher = broker.subscriber(Version::V5, "watcher", "will", QoS::AtMostOnce);
     let mut members = broker.client(Version::V5, "members");

@@ -26,9 +26,6 @@ const RETRY_DELAY_MS: u64 = 200;
 const WORK_BUDGET: usize = 128 * 1024;
 /// The work that each connection may still cause once the budget is spent.
 const WORK_ALLOWANCE: usize = 256;
-/// The work up to which the last inputs of a turn are handled in one go. A limit for each input
-/// would be multiplied by the takeovers that one client can cause in a turn.
-const LAST_INPUT_WORK: usize = 8 * WORK_BUDGET;
 /// The work of adding or removing one subscription.
 pub(crate) const FILTER_WORK: usize = 32;
 
@@ -62,6 +59,7 @@ pub(crate) struct Turn {
     work: usize,
     /// The part of `work` that last inputs have caused.
     last_input_work: usize,
+    max_last_input_work: usize,
     /// The least patience among the publishes of this turn. `None` before the first.
     forward_patience: Option<Patience>,
     counters: LocalCounters,
@@ -72,6 +70,7 @@ impl Turn {
         reactor: ReactorNumber,
         now: MonotonicTime,
         proposals: Arc<Proposals>,
+        max_last_input_work: usize,
     ) -> Self {
         Self {
             reactor,
@@ -88,6 +87,7 @@ impl Turn {
             proposed_cost: 0,
             work: 0,
             last_input_work: 0,
+            max_last_input_work,
             forward_patience: None,
             counters: LocalCounters::default(),
         }
@@ -132,9 +132,9 @@ impl Turn {
     }
 
     /// Whether a connection may be paused in favour of others. False while one that is about to end
-    /// handles its last input, up to [`LAST_INPUT_WORK`].
+    /// handles its last input, up to `BrokerConfig::last_input_work`.
     pub(crate) const fn may_yield(&self) -> bool {
-        !self.is_last_input || self.last_input_work >= LAST_INPUT_WORK
+        !self.is_last_input || self.last_input_work >= self.max_last_input_work
     }
 
     /// Returns the previous value, for the caller to restore.
