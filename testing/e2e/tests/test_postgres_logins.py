@@ -118,6 +118,11 @@ def log_in_at_once(node, count):
     return {reason_code(client) for client in clients}
 
 
+def wait_for_log(node, text):
+    """A node writes its log in the background."""
+    wait_until(f"the log has {text!r}", lambda: text in node.log_file.read_text())
+
+
 def may_publish(client, topic):
     client.send_publish(topic, b"")
     return client.puback() != NOT_AUTHORIZED
@@ -226,7 +231,7 @@ def test_columns_and_parameters_of_other_types(node, postgres):
 
     configure(node, user_query="SELECT id FROM typed WHERE id = ${username}")
     assert login(node, device) == UNAVAILABLE
-    assert "password_hash does not exist" in node.log_file.read_text()
+    wait_for_log(node, "password_hash does not exist")
 
 
 def test_tenant_column_chooses_the_tenant(node, postgres):
@@ -336,7 +341,7 @@ def test_server_is_verified(node, postgres, pki):
     with Pki() as other:
         configure(node, ca=other.ca)
         assert login(node, "alice") == UNAVAILABLE
-    assert "certificate" in node.log_file.read_text()
+    wait_for_log(node, "certificate")
 
 
 @pytest.mark.parametrize("user", ["root", "nobody"])
