@@ -106,7 +106,7 @@ def login(kafka):
 
 def configure_quota(kafka, *change):
     client = ["--entity-type", "clients", "--entity-name", "quorate"]
-    tool = ["kafka.admin.ConfigCommand", "--bootstrap-server", kafka.bootstrap]
+    tool = ["org.apache.kafka.tools.ConfigCommand", "--bootstrap-server", kafka.bootstrap]
     run(java(*tool, "--alter", *client, *change))
 
 
