@@ -35,13 +35,10 @@ pub struct BrokerConfig {
     /// The bytes of memory that the node may use, if known.
     pub memory_limit: Option<u64>,
     pub slices: Slices,
-    /// The work of a turn up to which connections that are about to end handle their input in one
-    /// go. A limit for each would be multiplied by the takeovers that one client can cause.
-    pub last_input_work: usize,
 }
 
-/// How much of a task that concerns many clients a reactor does in one turn. Each default takes
-/// 5 to 20 ms. The simulator lowers them to the size of its fleet.
+/// How much of a task that concerns many clients a reactor does in one turn. Each count takes
+/// 5 to 20 ms by default. The simulator lowers the counts to the size of its fleet.
 #[derive(Clone, Copy, Debug)]
 pub struct Slices {
     /// A message with more subscribers on a reactor becomes a broadcast.
@@ -54,7 +51,13 @@ pub struct Slices {
     pub checkpoints: NonZeroUsize,
     /// The clients that are sent to other nodes.
     pub departures: NonZeroUsize,
+    /// The work up to which connections that are about to end handle their input in one go. A limit
+    /// for each would be multiplied by the takeovers that one client can cause.
+    pub last_input_work: usize,
 }
+
+/// The budget of eight turns, because the rest of that input is dropped instead of postponed.
+const LAST_INPUT_WORK: usize = 1 << 20;
 
 impl Slices {
     pub const SMALLEST: Self = Self {
@@ -63,6 +66,7 @@ impl Slices {
         writes: NonZeroUsize::MIN,
         checkpoints: NonZeroUsize::MIN,
         departures: NonZeroUsize::MIN,
+        last_input_work: LAST_INPUT_WORK,
     };
 }
 
@@ -75,6 +79,7 @@ impl Default for Slices {
             writes: count(2_048),
             checkpoints: count(4_096),
             departures: count(512),
+            last_input_work: LAST_INPUT_WORK,
         }
     }
 }
@@ -96,8 +101,6 @@ impl BrokerConfig {
             max_descriptors: None,
             memory_limit: None,
             slices: Slices::default(),
-            // The budget of eight turns.
-            last_input_work: 1 << 20,
         }
     }
 

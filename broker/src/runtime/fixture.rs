@@ -121,7 +121,7 @@ impl Fixture {
                 ReactorNumber::new(0),
                 now,
                 Arc::clone(&shared.proposals),
-                shared.config.last_input_work,
+                shared.config.slices.last_input_work,
             ),
             sessions: Sessions::new(7, &shared.limits.get(), Arc::clone(&shared.tracer)),
             connections: Connections::new(

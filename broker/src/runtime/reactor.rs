@@ -175,7 +175,7 @@ impl Reactor {
                 number,
                 shared.clock.now(),
                 Arc::clone(&shared.proposals),
-                shared.config.last_input_work,
+                shared.config.slices.last_input_work,
             ),
             connections: Connections::new(
                 poll.registry().try_clone()?,

@@ -161,7 +161,7 @@ fn takeover_handles_a_bounded_part_of_a_flood_and_still_finds_its_disconnect() {
     let broker = TestBroker::with_config(|config| {
         config.broker.threads = NonZeroU16::new(1);
         // The default would take a debug build longer than the successor waits for its CONNACK.
-        config.last_input_work = 10_000;
+        config.slices.last_input_work = 10_000;
     });
     let mut observer = broker.subscriber(Version::V5, "observer", "t", QoS::AtMostOnce);
     let mut watcher = broker.subscriber(Version::V5, "watcher", "will", QoS::AtMostOnce);

@@ -132,7 +132,7 @@ impl Turn {
     }
 
     /// Whether a connection may be paused in favour of others. False while one that is about to end
-    /// handles its last input, up to `BrokerConfig::last_input_work`.
+    /// handles its last input, up to `Slices::last_input_work`.
     pub(crate) const fn may_yield(&self) -> bool {
         !self.is_last_input || self.last_input_work >= self.max_last_input_work
     }
