@@ -206,7 +206,7 @@ async fn send_via_relay(
 /// Writes frames to `stream` until the connection is lost or the link is closed.
 async fn send_frames(inner: &PeersInner, sender: &PeerSender, mut stream: OneWaySender) {
     if let Some((transport, _)) = inner.network() {
-        inner.notify_reactors(sender.on_stream_opened(transport.incarnation()));
+        inner.notify_reactors(sender.set_own_incarnation(transport.incarnation()));
     }
     *sender.meter.lock() = Some(stream.meter());
     let mut lost = std::pin::pin!(stream.closed());

@@ -210,8 +210,15 @@ impl Peers {
         let Some(broker) = self.inner.broker() else {
             return std::future::ready(()).boxed();
         };
+        let network = self.inner.network();
+        let incarnation = network.map(|(transport, _)| transport.incarnation());
         for sender in self.inner.senders.read().values() {
             self.inner.notify_reactors(sender.invalidate_hint_record());
+            // An idle link opens no stream, so it would learn of a rejoin only with a new message.
+            if let Some(incarnation) = incarnation {
+                self.inner
+                    .notify_reactors(sender.set_own_incarnation(incarnation));
+            }
         }
         let (done, mut all_done) = mpsc::channel::<()>(1);
         broker

@@ -324,11 +324,11 @@ impl PeerSender {
         }
     }
 
-    /// Called before sending on a new stream, with this node's incarnation. If that has changed,
-    /// this node was marked down. A local subscriber may have received a QoS 0 message and then
-    /// reconnected to the peer, where the buffered copy would reach it again. QoS 0 must not be
-    /// duplicated, so those messages are removed from the batches.
-    pub(crate) fn on_stream_opened(&self, incarnation: Incarnation) -> PeerEvents {
+    /// Called before sending on a new stream, and before this node serves again after a rejoin. If
+    /// its incarnation has changed, it was marked down. A local subscriber may have received a QoS 0
+    /// message and then reconnected to the peer, where the buffered copy would reach it again. QoS 0
+    /// must not be duplicated, so those messages are removed from the batches.
+    pub(crate) fn set_own_incarnation(&self, incarnation: Incarnation) -> PeerEvents {
         self.state.lock().update(|state| {
             if mem::replace(&mut state.incarnation, incarnation) == incarnation {
                 return;
@@ -834,7 +834,7 @@ mod tests {
         let [same, next] = [1, 2].map(|incarnation| {
             let mut frames = Vec::new();
             sender.rewind();
-            sender.on_stream_opened(Incarnation::new(incarnation));
+            sender.set_own_incarnation(Incarnation::new(incarnation));
             sender.take_frames(&mut frames);
             frames
         });

@@ -6,8 +6,9 @@
 
 use quorate_model::retained::QoS;
 use quorate_sim::scenarios::full_cluster::invariants::AVAILABILITY;
+use quorate_test_support::client::message;
 
-use crate::script::{Script, Traffic, cluster, publisher, run_with_traffic, subscriber};
+use crate::script::{Script, Traffic, cluster, publisher, run, run_with_traffic, subscriber};
 
 const PUBLISHER_NODE: u64 = 2;
 const SUBSCRIBER_NODE: u64 = 3;
@@ -43,4 +44,27 @@ fn subscriber_is_disconnected_if_its_buffered_messages_are_lost() {
         sim.kill(&[PUBLISHER_NODE]);
     });
     assert_eq!(traffic.outcome.coverage.get("redirects"), 1);
+}
+
+/// A rejoin removes the QoS 0 messages that are buffered, but an idle link must not put that off
+/// until it has a new one.
+#[test]
+fn first_qos_0_message_after_a_rejoin_is_forwarded() {
+    for (publisher_node, cores_serve) in [(4, false), (2, true)] {
+        let mut plan = cluster(3, 2);
+        plan.cores_serve = cores_serve;
+        run(plan, |sim| {
+            let mut subscriber = sim.subscribed(5, "subscriber", "t");
+            let pause = sim.pause(publisher_node);
+            sim.wait_until("the node is marked down", || {
+                !sim.member_seen_by(1, publisher_node).is_up
+            });
+            sim.heal(pause);
+            sim.wait_healthy();
+            let mut publisher = sim.connect(publisher_node, "publisher");
+            publisher.publish(&message("t", QoS::AtMostOnce, b"first"));
+            publisher.publish(&message("t", QoS::AtLeastOnce, b"second"));
+            subscriber.expect_message("t", b"first");
+        });
+    }
 }
