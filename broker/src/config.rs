@@ -51,12 +51,13 @@ pub struct Slices {
     pub checkpoints: NonZeroUsize,
     /// The clients that are sent to other nodes.
     pub departures: NonZeroUsize,
-    /// The work up to which connections that are about to end handle their input in one go. A limit
-    /// for each would be multiplied by the takeovers that one client can cause.
+    /// The work, in deliveries, that the remaining input of closing connections may cause in one
+    /// turn. They share it, because one client can cause many takeovers in a turn.
     pub last_input_work: usize,
 }
 
-/// The budget of eight turns, because the rest of that input is dropped instead of postponed.
+/// The default of `Slices::last_input_work`: the work budget of eight turns. It is that large, also
+/// in the simulator, because input beyond it is dropped instead of postponed.
 const LAST_INPUT_WORK: usize = 1 << 20;
 
 impl Slices {

@@ -160,7 +160,8 @@ fn takeover_handles_a_bounded_part_of_a_flood_and_still_finds_its_disconnect() {
     const FLOOD: usize = 6_000;
     let broker = TestBroker::with_config(|config| {
         config.broker.threads = NonZeroU16::new(1);
-        // The default would take a debug build longer than the successor waits for its CONNACK.
+        // With the default limit, a debug build can still be delivering the flood when the
+        // successor stops waiting for its CONNACK.
         config.slices.last_input_work = 10_000;
     });
     let mut observer = broker.subscriber(Version::V5, "observer", "t", QoS::AtMostOnce);

@@ -214,7 +214,8 @@ impl Peers {
         let incarnation = network.map(|(transport, _)| transport.incarnation());
         for sender in self.inner.senders.read().values() {
             self.inner.notify_reactors(sender.invalidate_hint_record());
-            // An idle link opens no stream, so it would learn of a rejoin only with a new message.
+            // Remove the QoS 0 messages from before the rejoin now. An idle link would do that only
+            // when a new message opens its stream, and would remove that message too.
             if let Some(incarnation) = incarnation {
                 self.inner
                     .notify_reactors(sender.set_own_incarnation(incarnation));

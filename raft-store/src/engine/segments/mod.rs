@@ -136,7 +136,7 @@ impl SegmentEngine {
         }
         let result = operation(&mut state);
         let result = result.map_err(|error| self.failure.get_or_init(|| error).clone());
-        // Otherwise the next write would take the lock before the waiting readers are awake.
+        // Hand the lock to the waiting readers, which consecutive writes would otherwise starve.
         MutexGuard::unlock_fair(state);
         result
     }
