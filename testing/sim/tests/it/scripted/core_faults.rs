@@ -10,7 +10,7 @@ use quorate_test_support::client::message;
 use quorate_wiring::ClusterHandle;
 
 use super::{ELECTION_MS, PUBACK, SUBACK, qos1, with_clean_traffic};
-use crate::script::{Script, cluster, run_with_traffic};
+use crate::script::{Script, cluster, run, run_with_traffic};
 
 const CORES: [u64; 3] = [1, 2, 3];
 const REPLICANTS: [u64; 2] = [4, 5];
@@ -39,6 +39,30 @@ fn expect_new_clients_are_served(sim: &Script) {
         sim.within(ELECTION_MS, || client.subscribe_to(&id, QoS::AtLeastOnce));
         client.disconnect();
     }
+}
+
+/// Cores fail together, as in a zone. The replicant's second choice is among them.
+#[test]
+fn replicant_passes_over_cores_that_have_failed_with_its_own() {
+    const REPLICANT: u64 = 6;
+    run(cluster(5, 1), |sim| {
+        let first_choice = sim.upstream(REPLICANT);
+        let crash = sim.kill(&[first_choice]);
+        sim.connect(REPLICANT, "one core");
+        let second_choice = sim.upstream(REPLICANT);
+        sim.heal(crash);
+        // The replicant forgets its failures when it restarts.
+        sim.wait_healthy();
+        sim.restart(&[REPLICANT]);
+        assert_eq!(sim.upstream(REPLICANT), first_choice);
+
+        sim.kill(&[first_choice, second_choice]);
+        sim.wait_until("the replicant leaves its core", || {
+            sim.upstream(REPLICANT) != first_choice
+        });
+        assert_ne!(sim.upstream(REPLICANT), second_choice);
+        sim.within(ELECTION_MS, || sim.connect(REPLICANT, "two cores"));
+    });
 }
 
 /// The replicants switch to another core without needing a snapshot.
