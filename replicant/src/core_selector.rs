@@ -97,7 +97,7 @@ impl CoreSelector {
         COOLDOWN + Duration::from_millis(jitter_ms)
     }
 
-    fn has_failed(&self, core: NodeId) -> bool {
+    pub(crate) fn has_failed(&self, core: NodeId) -> bool {
         self.failed.iter().any(|(failed, _)| *failed == core)
     }
 

@@ -8,8 +8,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse};
 use quorate_model::protocol::feed::{
@@ -155,6 +156,7 @@ impl Replication<'_> {
                     if failures > 1 {
                         backoff.wait().await;
                     }
+                    self.pass_over_silent_core(&mut selector).await;
                 }
                 Some(Interruption::Diverged(divergence)) => {
                     if divergence_log.is_due(Instant::now()) {
@@ -276,6 +278,34 @@ impl Replication<'_> {
         // The current core is the one that is ahead.
         selector.move_ahead(preferred, &[core], Instant::now());
         false
+    }
+
+    /// Replaces the next choice of `selector` if it is silent while another core responds. Cores
+    /// fail together, as in a zone, and subscribing to a failed one takes `SUBSCRIBE_TIMEOUT`.
+    async fn pass_over_silent_core(&self, selector: &mut CoreSelector) {
+        let mut cores = self.view.cores(self.identity);
+        let Some(next) = selector.choose(&cores, Instant::now()) else {
+            return;
+        };
+        // A core that has failed may well respond to a probe, and would be chosen again and again.
+        cores.retain(|core| !selector.has_failed(*core));
+        if cores.len() < 2 {
+            return;
+        }
+        let probe = |core| async move {
+            let request = ControlRequest::Report;
+            let call = self.upstream.call_control(core, request, PROBE_TIMEOUT);
+            call.await.is_ok().then_some(core)
+        };
+        let mut probes: FuturesUnordered<_> = cores.into_iter().map(probe).collect();
+        let mut responsive = Vec::new();
+        while let Some(outcome) = probes.next().await {
+            if outcome == Some(next) {
+                return;
+            }
+            responsive.extend(outcome);
+        }
+        selector.move_ahead(next, &responsive, Instant::now());
     }
 
     /// The other cores that respond promptly and are ahead of `core`, which has applied `revision`
