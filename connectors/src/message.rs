@@ -491,6 +491,32 @@ mod tests {
     }
 
     #[test]
+    fn template_cannot_repeat_a_large_value_for_a_long_array() {
+        let rule = parse_rule(r##"FOREACH payload.all DO item FROM "#""##).unwrap();
+        let template = Template::parse("${payload.device}", FIELDS, Escape::Body).unwrap();
+        let schemas = Schemas::default();
+        let count_rendered = |name_bytes, elements: usize| {
+            let name = "d".repeat(name_bytes);
+            let others = "1,".repeat(elements - 1);
+            let payload = format!(r#"{{"device":"{name}","all":[{others}1]}}"#);
+            let message = message("t", &payload);
+            let fields = message.fields("node", false);
+            let now = Timestamp::default();
+            let outputs = message.evaluate(&rule, &fields, now, &schemas, Context::default());
+            let outputs = outputs.unwrap();
+            let rendered = outputs.iter().filter(|output| {
+                let element = Some(output.index);
+                let text = message.render(&template, Some(&rule), element, &output.value, &fields);
+                text.is_ok()
+            });
+            rendered.count()
+        };
+        assert_eq!(count_rendered(2_000, 10_000), 10_000);
+        assert_eq!(count_rendered(500_000, 64), 64);
+        assert_eq!(count_rendered(500_000, 10_000), 0);
+    }
+
+    #[test]
     fn outputs_share_what_a_template_takes_from_their_message() {
         let text = "${payload.a}/${payload.b}/${id}";
         let template = Template::parse(text, FIELDS, Escape::None).unwrap();

@@ -1074,6 +1074,20 @@ async fn outputs_that_cannot_be_encoded_do_not_occupy_the_thread() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn large_message_with_many_outputs_needs_few_requests() {
+    let rig = Rig::new(Setup {
+        batch_size: 2_000,
+        ..FOREACH
+    });
+    let payload = format!(r#"{{"all":[{}1]}}"#, "1,".repeat(1_999));
+    rig.publish(1, 1, padded(&payload, 500_000));
+    rig.run(rig.drain_within(60)).await;
+    let target = rig.target.lock();
+    assert_eq!(target.outputs, 2_000);
+    assert!(target.requests < 10, "{}", target.requests);
+}
+
+#[tokio::test(start_paused = true)]
 async fn request_is_divided_if_its_outputs_are_much_larger_than_its_messages() {
     let rig = Rig::new(Setup {
         batch_size: 2_000,
