@@ -93,7 +93,8 @@ pub struct Message<'a> {
     pub record: Record<'a>,
     /// When it was stored, in Unix milliseconds.
     pub(crate) received_ms: u64,
-    /// Shared by the outputs of `FOREACH`, so that the payload is not parsed for each.
+    /// Shared by the outputs of `FOREACH`, so that the payload is not parsed for each. It also
+    /// limits how much of the message they repeat.
     render_cache: Mutex<RenderCache>,
 }
 
@@ -222,7 +223,17 @@ impl<'a> Message<'a> {
             tenant: Some(&self.tenant),
             ..context
         };
-        rule.outputs(fields, &environment, context)
+        let outputs = rule.outputs(fields, &environment, context)?;
+        if rule.is_foreach() {
+            *self.render_cache.lock() = RenderCache::for_outputs(fields, outputs.len());
+        }
+        Ok(outputs)
+    }
+
+    /// Once it is evaluated, how much of it a sink with one template can repeat for each output.
+    pub(crate) fn max_repeated_bytes(&self) -> usize {
+        let by_template = self.render_cache.lock().max_repeated_bytes();
+        by_template.saturating_add(self.topic.len() + self.record.properties.len())
     }
 
     /// Whether it removes its topic's retained message.

@@ -14,6 +14,9 @@ use crate::lexer::{check_length, quoted, unquote};
 use crate::path::{MAX_SEGMENTS, Segment, descend, lookup};
 use crate::value::Value;
 
+/// However many outputs a message has, a template may take this much from it for each.
+const FREE_REPEATED_BYTES: usize = 1_024;
+
 /// Text in which `${a.b}` stands for an escaped value, and `${raw(a.b)}` for the value as it is.
 #[derive(Clone, Debug)]
 pub struct Template {
@@ -34,8 +37,11 @@ struct Placeholder {
 }
 
 /// What placeholders have taken from one scope. Finding that can mean parsing a whole payload.
-#[derive(Debug, Default)]
-pub struct RenderCache(Vec<CachedValue>);
+#[derive(Debug)]
+pub struct RenderCache {
+    values: Vec<CachedValue>,
+    max_repeated_bytes: usize,
+}
 
 #[derive(Debug)]
 struct CachedValue {
@@ -49,6 +55,32 @@ struct CachedValue {
 
 /// Fails if the lookup does. Has the result of writing, if the scope has the path.
 type WriteResult = EvalResult<Option<EvalResult<()>>>;
+
+impl Default for RenderCache {
+    fn default() -> Self {
+        Self {
+            values: Vec::new(),
+            max_repeated_bytes: usize::MAX,
+        }
+    }
+}
+
+impl RenderCache {
+    /// For the outputs that `FOREACH` has made of `input`. Together, they may repeat as much of it
+    /// as the rule could have. Each has an equal part, so no result depends on the earlier ones.
+    pub fn for_outputs(input: &Value<'_>, outputs: usize) -> Self {
+        let part = Budget::for_batch(input).remaining() / outputs.max(1);
+        Self {
+            values: Vec::new(),
+            max_repeated_bytes: part.saturating_add(FREE_REPEATED_BYTES),
+        }
+    }
+
+    /// The most that one result may take from the cached scope.
+    pub const fn max_repeated_bytes(&self) -> usize {
+        self.max_repeated_bytes
+    }
+}
 
 impl Template {
     /// The first segment of every path must be one of `fields`.
@@ -144,6 +176,7 @@ impl Template {
         let mut renderer = Renderer {
             budget: Budget::new(scopes),
             documents: Vec::new(),
+            repeated_bytes: 0,
             out: Vec::new(),
         };
         for placeholder in &self.placeholders {
@@ -179,6 +212,8 @@ struct Renderer<'v> {
     budget: Budget,
     /// The strings parsed as JSON so far, identified by their address.
     documents: Vec<(&'v [u8], EvalResult<Value<'v>>)>,
+    /// How much of `out` is from the cached scope.
+    repeated_bytes: usize,
     out: Vec<u8>,
 }
 
@@ -218,21 +253,34 @@ impl<'v> Renderer<'v> {
         let is_same = |value: &&CachedValue| {
             value.path == *path && value.encoding == *encoding && value.is_at_start == is_at_start
         };
-        if let Some(value) = cache.0.iter().find(is_same) {
+        if let Some(value) = cache.values.iter().find(is_same) {
+            self.count_repeated(value.text.len(), cache.max_repeated_bytes)?;
             self.budget.charge(value.text.len())?;
             self.out.extend_from_slice(&value.text);
             return value.result.clone();
         }
         let start = self.out.len();
         let result = self.write(scope, placeholder);
-        cache.0.push(CachedValue {
+        cache.values.push(CachedValue {
             path: path.clone(),
             encoding: encoding.clone(),
             is_at_start,
             text: self.out[start..].to_vec(),
             result: result.clone(),
         });
+        self.count_repeated(self.out.len() - start, cache.max_repeated_bytes)?;
         result
+    }
+
+    fn count_repeated(&mut self, bytes: usize, limit: usize) -> EvalResult<()> {
+        self.repeated_bytes += bytes;
+        if self.repeated_bytes > limit {
+            return Err(EvalError::new(format!(
+                "the message has so many outputs that each can repeat only {limit} bytes of it; \
+                 insert less, or publish shorter arrays"
+            )));
+        }
+        Ok(())
     }
 
     fn write(&mut self, scope: &'v Value<'v>, placeholder: &Placeholder) -> WriteResult {

@@ -28,7 +28,7 @@ use crate::message::Message;
 use crate::settings::{EditionId, Settings};
 use crate::worker::retry::timed_out;
 
-/// Each output counts with the size of its message, because a template can repeat that.
+/// Each output counts with what it can repeat of its message.
 const MAX_CHUNK_BYTES: usize = 8 << 20;
 /// A chunk takes no further message once the outputs of its messages occupy this much. Decoding can
 /// make them a thousand times as large as the messages, which are all that the scheduler counts.
@@ -165,6 +165,8 @@ struct Tally {
     accepted: Vec<bool>,
     /// The memory that the rule's outputs occupied when it was applied.
     output_bytes: usize,
+    /// How much of the message each output can repeat.
+    repeated_bytes: usize,
     /// Whether `accepted` has grown, or the only output of a `SELECT` has been accepted.
     has_progressed: bool,
     /// `None` until the rule has been applied.
@@ -264,7 +266,9 @@ impl<'m> Attempt<'m> {
                 return None;
             }
             if fans_out {
-                let sizes = chunk.iter().map(|(index, _)| self.messages[*index].size());
+                let sizes = chunk
+                    .iter()
+                    .map(|(index, _)| self.tallies[*index].repeated_bytes);
                 self.evaluator.effort.charge(sizes.sum());
             }
             let size = chunk.len();
@@ -325,7 +329,7 @@ impl<'m> Attempt<'m> {
                 && let Some(delivery) = queue.pop_front()
             {
                 *count += 1;
-                bytes += loaded.size();
+                bytes += self.tallies[index].repeated_bytes;
                 chunk.push((index, delivery));
             }
             passed += queue.len();
@@ -352,6 +356,9 @@ impl<'m> Attempt<'m> {
         tally.unsettled = Some(queue.len());
         let outputs = queue.iter().filter_map(|each| each.selected.as_ref());
         tally.output_bytes = outputs.map(memory_bytes).sum();
+        if let Some(message) = &decoded[index] {
+            tally.repeated_bytes = loaded.size().min(message.max_repeated_bytes());
+        }
         self.queues.push(queue);
     }
 
