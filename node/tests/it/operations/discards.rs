@@ -7,10 +7,13 @@ use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::assertions::{EXIT_USAGE, assert_contains};
+use crate::support::assertions::{
+    EXIT_NOT_ALLOWED, EXIT_USAGE, assert_contains, assert_refused, assert_standalone,
+};
 use crate::support::client::{Client, connect_v5, message};
 use crate::support::mqtt::{
     connect_with, expect_numbers, incompressible_payload, offline_session, publish_numbers, resume,
+    retained_message,
 };
 use crate::support::node::{FAST_TIMING, Node};
 use crate::support::wait::{ensure, wait_for_text, wait_until};
@@ -65,6 +68,30 @@ fn changes_ask_only_if_they_would_discard_messages() {
     assert_asks(&node, &apply, "holds 4 messages");
     fs::write(&file, "discard_messages = true").unwrap();
     node.cli(&apply).expect_success();
+}
+
+#[test]
+fn join_says_how_many_messages_it_would_wipe() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = Node::start_standalone(dir.path(), "core1");
+    let node = Node::start_serving(dir.path(), "core2", Vec::new());
+    let address = node.mqtt_address();
+    offline_session(address, "meter");
+    node.cli("queue create jobs -t jobs").expect_success();
+    publish_numbers(address, "meter", 0..5);
+    publish_numbers(address, "jobs", 0..3);
+    publish_numbers(address, "$delayed/3600/later", 0..2);
+    connect_v5(address, "sensor").publish(&retained_message("state", b"on"));
+
+    let core = target.core_address();
+    let token = target.create_core_token();
+    let join = format!("node join --core {core} --token {token}");
+    assert_asks(&node, &format!("{join} --wipe"), "11 messages");
+    let output = node.cli(&format!("{join} --yes"));
+    assert_refused(&output, EXIT_NOT_ALLOWED, &["11 messages"], "--wipe");
+    assert_standalone(&node);
+    node.cli(&format!("{join} --wipe --yes")).expect_success();
+    assert_eq!(node.member_count(), Ok(2));
 }
 
 fn login(user: &str) -> Connect<'_> {
