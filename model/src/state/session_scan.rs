@@ -98,6 +98,17 @@ impl SessionsSnapshot {
         self.clients.select("", |client| client.session)
     }
 
+    /// The sessions and groups of all tenants.
+    pub fn reader_ids(&self) -> Vec<ReaderId> {
+        let sessions = self.clients.select("", |client| {
+            let session = client.session;
+            session.map(|_| ReaderId::Session(well_formed(rows::decode_id(client.id))))
+        });
+        let groups = self.groups.iter();
+        let groups = groups.map(|(filter, _)| ReaderId::Group(filter.clone()));
+        sessions.chain(groups).collect()
+    }
+
     fn session(&self, client: &ClientId) -> Option<PersistentSession> {
         self.clients.get(client).session
     }

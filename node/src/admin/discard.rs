@@ -140,6 +140,15 @@ pub(super) async fn of_sessions(node: &LocalNode, clients: Vec<ClientId>) -> Res
     of_readers(node, &readers, &groups).await
 }
 
+/// What deleting the sessions and groups of all tenants would discard. Reads this core's state.
+pub(super) async fn of_all_readers(node: &LocalNode) -> Result<Loss, Problem> {
+    let sessions = node.read_clients(ClusterState::sessions_snapshot)?;
+    let readers = blocking(move || Ok(sessions.reader_ids())).await?;
+    Ok(Loss::new(backlog(node, &readers).await?, |messages| {
+        format!("this discards {messages} of sessions and shared subscriptions")
+    }))
+}
+
 async fn of_readers(
     node: &LocalNode,
     sessions: &[ReaderId],

@@ -7,18 +7,21 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::JsonBody;
 use quorate_admin::api::{
-    self, Code, JoinRequest, Operation, OperationKind, OperationResult, Problem, ThisNode,
+    self, Code, DiscardOptions, JoinRequest, Operation, OperationKind, OperationResult, Problem,
+    ThisNode,
 };
 use quorate_conf::CoreAddress;
 use quorate_core::{CoreNode, JoinOptions, MembershipState, OperationStep, Phase, Role};
+use quorate_model::state::view::ClusterView;
 use quorate_transport::TokenError;
 use quorate_wiring::ClusterHandle;
 use tokio::time::timeout;
 use utoipa_axum::routes;
 
 use super::caller::Caller;
+use super::discard::{self, Loss};
 use super::local_node::{HandlerState, LocalNode, OPERATION_TIMEOUT, Router};
-use super::problems;
+use super::{objects, problems};
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -52,6 +55,7 @@ async fn init(State(node): HandlerState, caller: Caller) -> Result<StatusCode, P
     post,
     path = "/api/v1/node/join",
     tag = "node",
+    params(DiscardOptions),
     request_body = JoinRequest,
     responses((status = ACCEPTED, description = "Join started"), Problem)
 )]
@@ -79,12 +83,48 @@ async fn join(
         token,
         may_wipe: request.wipe,
     };
+    check_own_messages(&node, caller.clone(), request.wipe).await?;
     // Once this succeeds, `operation` reports this join and never an earlier operation.
     let result = core.join(options).await;
     result.map_err(|error| problems::from_join_error(&error))?;
     // Detached: it ends with the join, or at the timeout.
     tokio::spawn(audit_join(node, caller));
     Ok(StatusCode::ACCEPTED)
+}
+
+/// Fails if joining would discard messages, unless the caller has asked to wipe them and has
+/// confirmed that.
+async fn check_own_messages(
+    node: &LocalNode,
+    mut caller: Caller,
+    may_wipe: bool,
+) -> Result<(), Problem> {
+    caller.may_discard &= may_wipe;
+    match discard::check(&caller, own_messages(node)).await {
+        Err(refusal) if refusal.discards.is_some() && !may_wipe => {
+            let error = format!("this node has data of its own: {}", refusal.error);
+            Err(Problem::new(Code::NotAllowed, error).with_hint(problems::WIPE_HINT))
+        }
+        result => result,
+    }
+}
+
+/// The messages of the cluster that a join abandons. Only a sole member can abandon its cluster.
+async fn own_messages(node: &LocalNode) -> Result<Loss, Problem> {
+    let is_sole_member = node.view(|view| {
+        let members = view.members().map(|member| Some(member.id));
+        members.eq([view.local_node()])
+    });
+    if !matches!(is_sole_member, Ok(true)) {
+        return Ok(Loss::default());
+    }
+    let mut loss = discard::of_all_readers(node).await?;
+    loss.include(objects::of_all_objects(node).await?);
+    let retained = node.view(ClusterView::retained_count)?;
+    loss.include(Loss::new(retained as u64, |messages| {
+        format!("this discards {messages} in the retained store")
+    }));
+    Ok(loss)
 }
 
 /// Audits a successful join in the new cluster. The audit log of the old one is discarded.

@@ -38,6 +38,7 @@ const PROMISED_HINT: &str = "start that node so that it forms the cluster; if it
 const REACHABLE_HINT: &str =
     "check that a core is running there and that its transport port (UDP) is reachable";
 const STATUS_HINT: &str = "check which nodes are up: quorate cluster status";
+pub(super) const WIPE_HINT: &str = "add --wipe to discard this node's data";
 pub(super) const UNKNOWN_CLIENT_HINT: &str =
     "run `quorate client list`, or `quorate session list` for offline clients";
 pub(super) const UNKNOWN_KEY_HINT: &str = "run `quorate api-key list` to see the IDs";
@@ -60,9 +61,7 @@ pub(crate) fn from_join_error(error: &JoinError) -> Problem {
         JoinError::InCluster { .. } => {
             problem(Code::NotAllowed).with_hint("leave that cluster first: quorate node leave")
         }
-        JoinError::HasData { .. } => {
-            problem(Code::NotAllowed).with_hint("add --wipe to discard this node's data")
-        }
+        JoinError::HasData { .. } => problem(Code::NotAllowed).with_hint(WIPE_HINT),
         JoinError::Admission(error) => from_admission_error(error),
         JoinError::Cancelled => problem(Code::TryAgain).with_hint(STATUS_HINT),
         JoinError::Removed => problem(Code::NotAllowed).with_hint("join again: quorate node join"),

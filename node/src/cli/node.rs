@@ -11,6 +11,7 @@ use super::drain::{self, DrainArgs};
 use super::global::GlobalArgs;
 use super::health::{self, HealthArgs};
 use super::progress::wait_for_operation;
+use super::prompt::Consent;
 use super::status::name_and_id;
 use crate::process::block_on;
 use crate::start::{self, StartArgs};
@@ -59,6 +60,8 @@ pub(super) struct JoinArgs {
     /// Discard any data that this node stored as a single-node cluster
     #[arg(long)]
     wipe: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 pub(super) fn run(
@@ -94,7 +97,8 @@ async fn join(client: AdminClient, args: JoinArgs, output: &Output) -> Result<()
         token: args.token.map(resolve_token).transpose()?,
         wipe: args.wipe,
     };
-    client.join(&request).await?;
+    let send = async |client: &AdminClient| client.join(&request).await;
+    args.consent.request(&client, output, send).await?;
     wait_for_operation(&client, "join", output).await
 }
 

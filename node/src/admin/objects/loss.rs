@@ -76,6 +76,28 @@ pub(in crate::admin) async fn held_by_tenant(node: &LocalNode, tenant: TenantId)
     timeout(COUNT_TIME_LIMIT, count).await.ok()?
 }
 
+/// What deleting all objects and delayed messages would discard. This core must store every shard.
+pub(in crate::admin) async fn of_all_objects(node: &LocalNode) -> Result<Loss, Problem> {
+    let catalog = node.view(|view| view.catalog().clone())?;
+    let mut held = 0;
+    for object in catalog.iter() {
+        // A sink of a stream stores nothing but its position.
+        if catalog.stream_of(&object.spec).is_none() {
+            held += stats(node, object.id).await?.held.messages;
+        }
+    }
+    let mut loss = Loss::new(held, |messages| {
+        format!("this discards {messages} of streams, queues and connectors")
+    });
+    // A cluster that has just been created has no shards yet.
+    let tables = node.core()?.object_tables(ObjectId::DELAYED);
+    let delayed = tables.map_or(0, |tables| tables.stats(ObjectId::DELAYED).held.messages);
+    loss.include(Loss::new(delayed, |messages| {
+        format!("this discards {messages} scheduled for later")
+    }));
+    Ok(loss)
+}
+
 async fn of_deletion(node: &LocalNode, object: &Object) -> Result<Loss, Problem> {
     let held = stats(node, object.id).await?.held;
     Ok(Loss::new(held.messages, |messages| {

@@ -43,7 +43,7 @@ mod stream_sinks;
 mod streams;
 pub(super) mod workers;
 
-pub(super) use self::loss::held_by_tenant;
+pub(super) use self::loss::{held_by_tenant, of_all_objects};
 use super::local_node::Router;
 
 pub(super) fn router() -> Router {
