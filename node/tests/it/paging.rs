@@ -1,8 +1,10 @@
 //! Tests the lists whose keys clients choose, and which can be longer than a URL.
 
 use quorate_model::retained::QoS;
+use quorate_mqtt::packet::Publish;
 use serde_json::Value;
 
+use crate::support::client::{connect_v5, to_packet_id};
 use crate::support::mqtt::{resume, retained_message};
 use crate::support::node::Node;
 
@@ -42,4 +44,35 @@ fn keys_that_differ_only_beyond_the_length_of_a_url_are_paged() {
     assert!(read_pages(&node, "retained list", "messages", "topic") == keys);
     let filters = keys.map(|key| format!("{key}/in"));
     assert!(read_pages(&node, "route list", "routes", "filter") == filters);
+}
+
+#[test]
+fn thousands_of_keys_that_begin_alike_are_paged() {
+    const WINDOW: u16 = 16;
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "solo", Vec::new());
+    let prefix = "x".repeat(1_024);
+    let topics = Vec::from_iter((0..2_016).map(|number| format!("{prefix}{number:04}")));
+    let mut client = connect_v5(node.mqtt_address(), "sensor");
+    for window in topics.chunks(WINDOW.into()) {
+        for (packet_id, topic) in (1..=WINDOW).zip(window) {
+            client.send_publish(&Publish {
+                packet_id: Some(to_packet_id(packet_id)),
+                ..retained_message(topic, b"x")
+            });
+        }
+        for packet_id in 1..=WINDOW {
+            client.expect_puback(packet_id);
+        }
+    }
+
+    let mut from = String::new();
+    for expected in topics.chunks(1_000) {
+        let output = node.cli(&format!("retained list --limit 1000 --json{from}"));
+        let page: Value = serde_json::from_str(output.expect_success()).unwrap();
+        let rows = page["messages"].as_array().unwrap().iter();
+        let listed = Vec::from_iter(rows.map(|row| row["topic"].as_str().unwrap().to_owned()));
+        assert!(listed == expected);
+        from = format!(" --from {}", page["next"].as_str().unwrap_or_default());
+    }
 }
