@@ -23,6 +23,12 @@ impl RetainedList {
         owned.map(|(topic, _)| topic.clone()).collect()
     }
 
+    /// The tenant's topics that begin with the stored text `start`.
+    pub fn starting_with(&self, tenant: TenantId, start: &str) -> impl Iterator<Item = &TopicName> {
+        let topics = self.0.of_tenant(tenant, start).map(|(topic, _)| topic);
+        topics.take_while(move |topic| topic.as_str().starts_with(start))
+    }
+
     /// Returns up to `limit` of a tenant's topics in order, from the stored text `from` on.
     pub fn first_topics(&self, tenant: TenantId, from: &str, limit: usize) -> Vec<TopicName> {
         let rows = self.0.of_tenant(tenant, from).take(limit);

@@ -100,6 +100,24 @@ impl RouteList {
         (self.page(filters, limit), total)
     }
 
+    /// The tenant's filters that begin with the stored text `start`, in no particular order.
+    pub fn starting_with(
+        &self,
+        tenant: TenantId,
+        start: &str,
+    ) -> impl Iterator<Item = TopicFilter> {
+        let has_start = move |filter: &TopicFilter| filter.as_str().starts_with(start);
+        let unshared = Section::ALL.into_iter().flat_map(move |section| {
+            tenant.ranges().into_iter().flat_map(move |range| {
+                let select = |row: Row<'_>| row.plain_filter().map(|_| row.filter());
+                let rows = self.0.scan_range(section, range, start, select);
+                rows.flatten().take_while(has_start)
+            })
+        });
+        let groups = self.groups(tenant, "", start).take_while(has_start);
+        groups.chain(unshared)
+    }
+
     /// The number of routes of each row in `range`, shared or not.
     fn route_counts(&self, range: NameRange) -> impl Iterator<Item = usize> {
         Section::ALL.into_iter().flat_map(move |section| {

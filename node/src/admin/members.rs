@@ -63,6 +63,8 @@ pub(super) enum Query {
     Kick { client: String },
     /// To a core: `Matches`, the clients with this text in their ID
     FindClients(String),
+    /// To a core: `Option<String>`, the client ID that this cursor of a page abbreviates
+    ExpandClientId(String),
     /// `Vec<DisconnectInfo>`
     Disconnects { client: Option<String>, limit: u32 },
     /// `NodeRecords`

@@ -10,7 +10,7 @@ use super::caller::Caller;
 use super::local_node::LocalNode;
 use super::members::{Query, encode};
 use super::messaging::{
-    clients, diagnosis, publish, routes, stored_rights, subscribers, trace, traffic,
+    clients, diagnosis, paging, publish, routes, stored_rights, subscribers, trace, traffic,
 };
 use super::monitoring::{check, report, scrub};
 use super::objects::{births, consumers, roll_call, workers};
@@ -34,6 +34,7 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
         Query::Clients { .. }
         | Query::Kick { .. }
         | Query::FindClients(_)
+        | Query::ExpandClientId(_)
         | Query::Disconnects { .. }
         | Query::ClientRecords { .. }
         | Query::HasLostRight { .. }
@@ -136,6 +137,9 @@ async fn answer_in_tenant(node: &LocalNode, tenant: TenantId, query: Query) -> B
         } => encode(&clients::local_clients(node, tenant, &ids, include_details).await),
         Query::Kick { client } => encode(&clients::kick_locally(node, tenant, &client).await),
         Query::FindClients(text) => encode(&finder::find_clients(node, tenant, text).await),
+        Query::ExpandClientId(cursor) => {
+            encode(&paging::expand_client_id(node, tenant, &cursor).await)
+        }
         Query::Disconnects { client, limit } => {
             let client = client.as_deref();
             encode(&clients::local_disconnects(node, tenant, client, limit))

@@ -28,7 +28,7 @@ use quorate_mqtt::session;
 use serde::Deserialize;
 use utoipa_axum::routes;
 
-use super::paging::fetch_page;
+use super::paging::{KeyKind, fetch_page};
 use super::subscribers::subscription_info;
 use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
@@ -81,7 +81,7 @@ async fn list_clients(
         }
     };
     let key = |(client, _): &(ClientId, NodeId)| client.plain().to_owned();
-    let found = fetch_page(&page, fetch, key).await?;
+    let found = fetch_page(node, scope.tenant, KeyKind::ClientId, &page, fetch, key).await?;
     Ok(Json(ClientPage {
         clients: describe(node, scope.tenant, &found.rows, false).await,
         total: found.total,

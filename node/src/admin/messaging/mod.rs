@@ -3,7 +3,7 @@
 mod bans;
 pub(super) mod clients;
 pub(super) mod diagnosis;
-mod paging;
+pub(super) mod paging;
 pub(super) mod publish;
 pub(super) mod retained;
 pub(super) mod routes;

@@ -5,19 +5,25 @@
 //! with that prefix. If it is gone, the page starts at the prefix: it may repeat rows, but skips
 //! none.
 
+use std::sync::{Arc, Weak};
+
 use data_encoding::HEXLOWER;
 use quorate_admin::PageRequest;
 use quorate_admin::api::Problem;
+use quorate_model::ids::TenantId;
+use quorate_model::state::ClusterState;
+use quorate_model::state::view::ClusterView;
+use quorate_model::topic::filter::TopicFilter;
 use ring::digest::{SHA256, digest};
 
-use crate::admin::access::check_plain;
+use crate::admin::access::{blocking, check_plain};
+use crate::admin::local_node::LocalNode;
+use crate::admin::members::Query;
 
 /// Percent-encoded, this still fits the request line of common proxies.
 const MAX_KEY_BYTES: usize = 1024;
 const HASH_SEPARATOR: char = '~';
 const HASH_BYTES: usize = 16;
-/// Each fetch may scan a whole table, and clients decide how many keys share a prefix.
-const MAX_SEARCH_FETCHES: u32 = 20;
 /// A page ends early rather than have more in its keys, which may be sent to every node.
 const MAX_PAGE_KEY_BYTES: usize = 2 << 20;
 
@@ -28,9 +34,38 @@ pub(super) struct Page<T> {
     pub(super) next: Option<String>,
 }
 
+/// What a list is sorted by.
+#[derive(Clone, Copy)]
+pub(super) enum KeyKind {
+    ClientId,
+    /// A client ID, or the filter of a logged group.
+    Reader,
+    Filter,
+    RetainedTopic,
+}
+
+/// Looks for the key of an abbreviated cursor.
+struct KeySearch {
+    cursor: String,
+    prefix: String,
+    /// Dangles once the request has been dropped, which does not stop a blocking task.
+    request: Weak<()>,
+}
+
+impl KeySearch {
+    /// `keys` are plain, and have the prefix.
+    fn among(&self, keys: impl Iterator<Item = String>) -> Option<String> {
+        let mut keys = keys.take_while(|_| self.request.strong_count() > 0);
+        keys.find(|key| to_cursor(key) == self.cursor)
+    }
+}
+
 /// `fetch` takes the plain text at which to start, which need not be a valid key, and a limit of at
 /// least 2. It returns the rows in order, and their total.
 pub(super) async fn fetch_page<T, F>(
+    node: &LocalNode,
+    tenant: TenantId,
+    kind: KeyKind,
     request: &PageRequest,
     fetch: impl Fn(String, u32) -> F,
     key: fn(&T) -> String,
@@ -40,47 +75,110 @@ where
 {
     let cursor = request.from.as_deref().unwrap_or_default();
     check_plain(cursor)?;
-    let from = expand(cursor, &fetch, key).await?;
+    let from = expand(node, tenant, kind, cursor).await?;
     let (mut rows, total) = fetch(from, request.limit + 1).await?;
+    let next = end_page(&mut rows, request.limit, key);
+    Ok(Page { rows, total, next })
+}
+
+/// Removes the rows that do not fit the page, and returns the cursor of the first of them.
+fn end_page<T>(rows: &mut Vec<T>, limit: u32, key: fn(&T) -> String) -> Option<String> {
     let mut bytes = 0;
     let fitting = rows.iter().take_while(|row| {
         bytes += key(row).len();
         bytes <= MAX_PAGE_KEY_BYTES
     });
-    let limit = request.limit.min(fitting.count() as u32);
+    let limit = limit.min(fitting.count() as u32);
     let page = PageRequest { from: None, limit };
-    let next = page.truncate(&mut rows, |row| to_cursor(&key(row)));
-    Ok(Page { rows, total, next })
+    page.truncate(rows, |row| to_cursor(&key(row)))
 }
 
 /// The text at which the page of `cursor` starts.
-async fn expand<T, F>(
+async fn expand(
+    node: &LocalNode,
+    tenant: TenantId,
+    kind: KeyKind,
     cursor: &str,
-    fetch: &impl Fn(String, u32) -> F,
-    key: fn(&T) -> String,
-) -> Result<String, Problem>
-where
-    F: Future<Output = Result<(Vec<T>, u64), Problem>>,
-{
+) -> Result<String, Problem> {
     let Some(prefix) = abbreviated_prefix(cursor) else {
         return Ok(cursor.to_owned());
     };
-    let mut from = prefix.to_owned();
-    for _ in 0..MAX_SEARCH_FETCHES {
-        let (rows, _) = fetch(from.clone(), PageRequest::DEFAULT_LIMIT).await?;
-        let mut keys: Vec<String> = rows.iter().map(key).collect();
-        if let Some(found) = keys.iter().find(|key| to_cursor(key) == cursor) {
-            return Ok(found.clone());
+    let key = match kind {
+        KeyKind::RetainedTopic => expand_topic(node, tenant, cursor).await?,
+        KeyKind::Filter => expand_filter(node, tenant, cursor).await?,
+        KeyKind::ClientId | KeyKind::Reader => {
+            let query = Query::ExpandClientId(cursor.to_owned()).in_tenant(tenant);
+            node.members.ask_any_core::<Option<String>>(&query).await?
         }
-        match keys.pop() {
-            Some(last) if last.starts_with(prefix) && last != from => from = last,
-            _ => return Ok(prefix.to_owned()),
-        }
-    }
-    // Starting at the prefix would send a caller that follows `next` around in a circle.
-    let error =
-        format!("too many rows have the same first {MAX_KEY_BYTES} bytes to find this page");
-    Err(Problem::usage(error).with_hint("narrow the list with a search, or start after those rows"))
+    };
+    let key = match (key, kind) {
+        // Each logged group has a route.
+        (None, KeyKind::Reader) => expand_filter(node, tenant, cursor).await?,
+        (key, _) => key,
+    };
+    Ok(key.unwrap_or_else(|| prefix.to_owned()))
+}
+
+async fn expand_topic(
+    node: &LocalNode,
+    tenant: TenantId,
+    cursor: &str,
+) -> Result<Option<String>, Problem> {
+    let list = node.view(ClusterView::retained_list)?;
+    find_key(cursor, move |search| {
+        let start = tenant.qualify_topic(&search.prefix);
+        let topics = list.starting_with(tenant, &start);
+        search.among(topics.map(|topic| topic.plain().to_owned()))
+    })
+    .await
+}
+
+async fn expand_filter(
+    node: &LocalNode,
+    tenant: TenantId,
+    cursor: &str,
+) -> Result<Option<String>, Problem> {
+    let list = node.view(ClusterView::route_list)?;
+    find_key(cursor, move |search| {
+        let start = TopicFilter::qualify_start(tenant, &search.prefix);
+        let filters = list.starting_with(tenant, &start);
+        search.among(filters.map(|filter| filter.plain().into_owned()))
+    })
+    .await
+}
+
+/// Serves `Query::ExpandClientId`.
+pub(in crate::admin) async fn expand_client_id(
+    node: &LocalNode,
+    tenant: TenantId,
+    cursor: &str,
+) -> Result<Option<String>, Problem> {
+    check_plain(cursor)?;
+    let owners = node.read_clients(ClusterState::owners_snapshot)?;
+    find_key(cursor, move |search| {
+        let start = tenant.qualify(&search.prefix).into_owned();
+        let ids = owners.connections(&start).map(|(id, _)| id);
+        let ids = ids.take_while(|id| id.as_str().starts_with(start.as_str()));
+        search.among(ids.map(|id| id.plain().to_owned()))
+    })
+    .await
+}
+
+/// Runs `find` on the blocking pool, because clients decide how many keys share a prefix.
+async fn find_key(
+    cursor: &str,
+    find: impl FnOnce(&KeySearch) -> Option<String> + Send + 'static,
+) -> Result<Option<String>, Problem> {
+    let Some(prefix) = abbreviated_prefix(cursor) else {
+        return Ok(None);
+    };
+    let request = Arc::new(());
+    let search = KeySearch {
+        cursor: cursor.to_owned(),
+        prefix: prefix.to_owned(),
+        request: Arc::downgrade(&request),
+    };
+    blocking(move || Ok(find(&search))).await
 }
 
 fn to_cursor(key: &str) -> String {
@@ -102,18 +200,18 @@ fn abbreviated_prefix(cursor: &str) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use std::future::ready;
-
     use super::*;
 
-    async fn page_from(keys: &[String], from: Option<String>) -> Page<String> {
-        let fetch = |from: String, limit: u32| {
-            let rows = keys.iter().filter(|key| **key >= from);
-            let rows: Vec<String> = rows.take(limit as usize).cloned().collect();
-            ready(Ok((rows, keys.len() as u64)))
-        };
-        let request = PageRequest { from, limit: 250 };
-        fetch_page(&request, fetch, String::clone).await.unwrap()
+    async fn page_from(keys: &[String], cursor: Option<String>) -> Page<String> {
+        let cursor = cursor.unwrap_or_default();
+        let all = keys.to_vec();
+        let key = find_key(&cursor, move |search| search.among(all.into_iter())).await;
+        let prefix = abbreviated_prefix(&cursor).unwrap_or(&cursor);
+        let from = key.unwrap().unwrap_or_else(|| prefix.to_owned());
+        let mut rows = Vec::from_iter(keys.iter().filter(|key| **key >= from).cloned());
+        let next = end_page(&mut rows, 250, String::clone);
+        let total = keys.len() as u64;
+        Page { rows, total, next }
     }
 
     #[tokio::test]

@@ -24,7 +24,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 use utoipa_axum::routes;
 
-use super::paging::fetch_page;
+use super::paging::{KeyKind, fetch_page};
 use crate::admin::access::blocking;
 use crate::admin::caller::Caller;
 use crate::admin::decoding::{TypesOf, decode, decode_all};
@@ -80,7 +80,7 @@ async fn list_retained(
         })
     };
     let key = |message: &RetainedMessage| message.topic.clone();
-    let found = fetch_page(&page, fetch, key).await?;
+    let found = fetch_page(&node, tenant, KeyKind::RetainedTopic, &page, fetch, key).await?;
     Ok(Json(RetainedPage {
         messages: decode_all(&node, TypesOf::Tenant(tenant), found.rows).await?,
         total: found.total,

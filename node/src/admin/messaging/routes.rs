@@ -18,7 +18,7 @@ use quorate_model::topic::name::TopicName;
 use serde::{Deserialize, Serialize};
 use utoipa_axum::routes;
 
-use super::paging::fetch_page;
+use super::paging::{KeyKind, fetch_page};
 use super::sessions::backlog_info;
 use crate::admin::access::blocking;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
@@ -230,7 +230,8 @@ async fn route_page(
             Ok((routes, total as u64))
         }
     };
-    let found = fetch_page(&page, fetch, |route: &RouteInfo| route.filter.clone()).await?;
+    let key = |route: &RouteInfo| route.filter.clone();
+    let found = fetch_page(node, tenant, KeyKind::Filter, &page, fetch, key).await?;
     Ok(RoutePage {
         routes: found.rows,
         total: found.total,

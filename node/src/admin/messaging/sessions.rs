@@ -26,7 +26,7 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 use utoipa_axum::routes;
 
-use super::paging::fetch_page;
+use super::paging::{KeyKind, fetch_page};
 use super::stored_rights::StoredRights;
 use super::subscribers::stored_subscription_info;
 use crate::admin::access::{blocking, confirm, current_policy, try_again};
@@ -75,7 +75,7 @@ async fn list_sessions(
         }
     };
     let key = |session: &PersistentSessionInfo| session.client.clone();
-    let found = fetch_page(&page, fetch_rows, key).await?;
+    let found = fetch_page(node, scope.tenant, KeyKind::Reader, &page, fetch_rows, key).await?;
     Ok(Json(PersistentSessionPage {
         sessions: found.rows,
         total: found.total,
