@@ -360,6 +360,32 @@ mod tests {
     }
 
     #[test]
+    fn incidents_of_many_users_cost_another_tenant_none() {
+        let mut incidents = SessionIncidents::default();
+        let kinds = [
+            IncidentKind::Request(RequestFailure::PublishDenied),
+            IncidentKind::Delivery(DeliveryFailure::QueueFull),
+        ];
+        let mut record = |tenant: TenantId, name: &str| {
+            let client = ClientId::in_tenant(tenant, name).unwrap();
+            let user = UserName::in_tenant(tenant, name).unwrap();
+            let source = (IpAddr::from([10, 0, 0, 1]), Some(&user));
+            for kind in kinds {
+                incidents.record(&client, source, kind, Occurrence::times(1));
+            }
+            client
+        };
+        let [quiet, busy] = [1, 2].map(TenantId::new);
+        let earlier = record(quiet, "earlier");
+        for number in 0..5_200 {
+            record(busy, &number.to_string());
+        }
+        let later = record(quiet, "later");
+        assert_eq!(incidents.of(&earlier).len(), kinds.len());
+        assert_eq!(incidents.of(&later).len(), kinds.len());
+    }
+
+    #[test]
     fn flood_with_changing_ids_and_addresses_erases_no_other_incident() {
         let mut incidents = Incidents::<u16, u8>::default();
         let once = Occurrence::times(1);
