@@ -3,6 +3,7 @@
 //! Only failures are recorded, so a healthy client costs nothing. Repeats are counted in one
 //! [`Incident`], which outlives the client's session. See `docs/design/monitoring.md`.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -23,8 +24,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// An incident that recurs after this long is counted from zero.
 const MAX_GAP: Duration = Duration::from_hours(1);
 /// One message can be dropped for any number of subscribers, and an eviction costs more than a
-/// delivery. This many are allowed in each `REFRESH_INTERVAL`.
-const MAX_DROP_EVICTIONS: u32 = 1_000;
+/// delivery. The tenants that evict in a `REFRESH_INTERVAL` divide this many among them.
+const MAX_DROP_EVICTIONS: usize = 1_000;
 
 /// What can go wrong for a client that has been accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -133,9 +134,11 @@ impl Incident {
 pub(super) struct Incidents<K, C> {
     /// No key has the kind `None`, which serves as the lower bound of a subject's keys.
     map: FairMap<(K, Option<C>), Source<C>, Incident>,
-    /// The start of the latest `REFRESH_INTERVAL` with evictions, and their number.
-    evictions: Option<(Instant, u32)>,
-    max_evictions: u32,
+    /// The start of the latest `REFRESH_INTERVAL` with evictions.
+    evicting_since: Option<Instant>,
+    /// How many of them each tenant has caused. Empty once that interval is known to be over.
+    evictions: BTreeMap<TenantId, usize>,
+    max_evictions: usize,
 }
 
 type Source<C> = (C, IpAddr, Option<UserName>);
@@ -144,15 +147,28 @@ impl<K, C> Default for Incidents<K, C> {
     fn default() -> Self {
         Self {
             map: FairMap::default(),
-            evictions: None,
-            max_evictions: u32::MAX,
+            evicting_since: None,
+            evictions: BTreeMap::new(),
+            max_evictions: usize::MAX,
         }
     }
 }
 
 impl<K: Ord + Clone, C: Ord + Copy> Incidents<K, C> {
+    /// For a subject whose tenant is unknown or unproven.
     pub(super) fn record(
         &mut self,
+        key: (K, C),
+        source: (IpAddr, Option<&UserName>),
+        occurrence: Occurrence<'_>,
+        now: Instant,
+    ) {
+        self.record_in(TenantId::DEFAULT, key, source, occurrence, now);
+    }
+
+    fn record_in(
+        &mut self,
+        tenant: TenantId,
         key: (K, C),
         source: (IpAddr, Option<&UserName>),
         occurrence: Occurrence<'_>,
@@ -161,10 +177,12 @@ impl<K: Ord + Clone, C: Ord + Copy> Incidents<K, C> {
         let (subject, kind) = key;
         let (address, user) = source;
         let key = (subject, Some(kind));
-        let evictions = self
-            .evictions
-            .filter(|(since, _)| now - *since < REFRESH_INTERVAL);
-        let (evicting_since, evictions) = evictions.unwrap_or((now, 0));
+        if self
+            .evicting_since
+            .is_some_and(|since| now - since >= REFRESH_INTERVAL)
+        {
+            self.evictions.clear();
+        }
         if let Some(incident) = self.map.get_mut(&key) {
             let is_fresh = now - incident.refreshed_at < REFRESH_INTERVAL;
             let is_full = incident.examples.len() == MAX_EXAMPLES;
@@ -174,7 +192,7 @@ impl<K: Ord + Clone, C: Ord + Copy> Incidents<K, C> {
                 incident.address = address;
                 return;
             }
-        } else if evictions == self.max_evictions {
+        } else if self.has_used_up_evictions(tenant) {
             return;
         }
 
@@ -201,10 +219,18 @@ impl<K: Ord + Clone, C: Ord + Copy> Incidents<K, C> {
             incident.examples.push(example);
         }
         let source = (kind, network(address), user.cloned());
-        let evicted = self.map.insert(key, source, incident);
+        let evicted = self.map.insert_in(tenant, key, source, incident);
         if evicted.is_some_and(|evicted| now - evicted.last < MAX_GAP) {
-            self.evictions = Some((evicting_since, evictions + 1));
+            if self.evictions.is_empty() {
+                self.evicting_since = Some(now);
+            }
+            *self.evictions.entry(tenant).or_default() += 1;
         }
+    }
+
+    fn has_used_up_evictions(&self, tenant: TenantId) -> bool {
+        let count = self.evictions.get(&tenant);
+        count.is_some_and(|count| *count >= self.max_evictions / self.evictions.len())
     }
 
     /// The incidents of the subjects in the range.
@@ -219,8 +245,8 @@ impl<K: Ord + Clone, C: Ord + Copy> Incidents<K, C> {
 
     /// Whether recent incidents have been evicted, so that their absence proves nothing.
     pub(super) fn has_overflowed(&self) -> bool {
-        self.evictions
-            .is_some_and(|(since, _)| since.elapsed() < MAX_GAP)
+        self.evicting_since
+            .is_some_and(|since| since.elapsed() < MAX_GAP)
     }
 }
 
@@ -260,7 +286,8 @@ impl SessionIncidents {
             IncidentKind::Delivery(_) => &mut self.deliveries,
             IncidentKind::Disconnect(_) => &mut self.disconnects,
         };
-        incidents.record((client.clone(), kind), source, occurrence, Instant::now());
+        let key = (client.clone(), kind);
+        incidents.record_in(client.tenant(), key, source, occurrence, Instant::now());
     }
 
     pub(crate) fn of(&self, client: &ClientId) -> Vec<(IncidentKind, Incident)> {
@@ -294,10 +321,11 @@ impl ForwardIncidents {
         let Some(mut incidents) = self.0.try_lock() else {
             return;
         };
-        let key = (TenantId::of(topic), destination);
+        let tenant = TenantId::of(topic);
+        let key = (tenant, destination);
         let source = (IpAddr::V6(Ipv6Addr::UNSPECIFIED), None);
         let occurrence = Occurrence::once(topic, "");
-        incidents.record(key, source, occurrence, Instant::now());
+        incidents.record_in(tenant, key, source, occurrence, Instant::now());
     }
 
     /// By destination. The incidents have no meaningful address.

@@ -69,7 +69,7 @@ impl CauseState {
             first: previous.map_or(now, |loss| loss.first),
             last: now,
         };
-        losses.insert(client.clone(), user.cloned(), loss);
+        losses.insert_in(client.tenant(), client.clone(), user.cloned(), loss);
     }
 }
 
