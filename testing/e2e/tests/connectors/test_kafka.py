@@ -149,6 +149,14 @@ def replace_log(rig, kafka, log):
     wait_until("the topic is available", lambda: kafka.is_available(rig.name))
 
 
+def overwrite(rig, kafka, old, new):
+    """Changes partition 0 while the broker is running."""
+    [segment] = kafka.directory.glob(f"data/{rig.name}-0/*.log")
+    with segment.open("r+b") as log:
+        log.seek(log.read().index(old))
+        log.write(new)
+
+
 def transact(rig, kafka, *transactions):
     """Each transaction is its values, and whether it commits."""
     producer = Producer(kafka.client_config | {"transactional.id": rig.name})
@@ -510,6 +518,41 @@ def test_oversize_legacy_batch_becomes_a_dead_letter(rig, kafka):
     produce(rig, kafka, ["after"])
     assert subscriber.receive_until(b"after") == [b"before"]
     rig.assert_dead_letters(source, "-0-33: .*too large", "-0-66: .*too large")
+
+
+@pytest.mark.parametrize("is_legacy", [False, True], ids=["current", "legacy"])
+def test_damaged_batch_holds_up_only_its_partition_until_it_is_repaired(rig, kafka, is_legacy):
+    url = create_topic(rig, kafka, partitions=2)
+    values = [b"before", b"intact", b"after"]
+    if is_legacy:
+        messages = (legacy_message(1, offset, value) for offset, value in enumerate(values))
+        replace_log(rig, kafka, b"".join(messages))
+    else:
+        for value in values:
+            kafka.produce(rig.name, [{"value": value, "partition": 0}])
+    overwrite(rig, kafka, b"intact", b"broken")
+    subscriber = rig.subscriber(rig.name)
+    source = rig.source(url, start="earliest")
+    assert payloads(subscriber.receive(1)) == [b"before"]
+    assert "partition 0" in source.wait_for_worker(state="failing")["last_error"]
+    kafka.produce(rig.name, [{"value": "other", "partition": 1}])
+    assert payloads(subscriber.receive(1)) == [b"other"]
+    assert source.wait_for_worker(delivered=2)["state"] == "failing"
+    overwrite(rig, kafka, b"broken", b"intact")
+    assert subscriber.receive_until(b"after") == [b"intact"]
+    assert source.wait_for_worker(state="running")["failures"] == 1
+
+
+def test_source_passes_a_damaged_batch_that_it_has_already_read(rig, kafka):
+    subscriber = rig.subscriber(rig.name)
+    source = rig.source(create_topic(rig, kafka))
+    produce(rig, kafka, ["intact"])
+    source.wait_for_worker(delivered=1)
+    source.run("pause")
+    overwrite(rig, kafka, b"intact", b"broken")
+    produce(rig, kafka, ["after"])
+    source.run("resume")
+    assert subscriber.receive_until(b"after") == [b"intact"]
 
 
 def test_source_reports_a_lost_broker_and_reads_from_the_other(rig, pki):
