@@ -7,10 +7,12 @@
 //! - `monitor`: finds a source's unreachable and new partitions, on connections of its own.
 //! - `topic_id`: tells a topic from an earlier one of the same name.
 //! - `reader`: takes records from the consumer, on its thread.
+//! - `damage`: holds back a partition whose next batch fails its CRC.
 //! - `decompress`: bounds the memory of compressed batches.
 //! - `thread`: keeps librdkafka's blocking calls off the runtime.
 //! - `events`: receives its errors, logs and requests for tokens.
 
+mod damage;
 mod decompress;
 mod events;
 mod monitor;

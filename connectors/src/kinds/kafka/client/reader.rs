@@ -14,6 +14,7 @@ use rdkafka::{Message, Offset};
 use rdkafka_sys::{rd_kafka_header_get_all, rd_kafka_message_headers};
 use tokio::sync::mpsc;
 
+use super::damage::{DamagedPartitions, failed_partition};
 use super::decompress::unreadable_batch;
 use super::events::{Events, is_connection_error};
 use super::{LOOKUP_TIMEOUT, POLL_INTERVAL};
@@ -37,18 +38,24 @@ pub(super) struct Batch {
     pub(super) messages: Vec<Incoming>,
     /// `progress[i]` applies when `messages[i]` is acknowledged.
     pub(super) progress: Vec<Progress>,
+    /// Set while a partition waits for a damaged batch.
+    pub(super) outage: Option<Unavailable>,
     bytes: usize,
 }
 
 pub(super) struct Reader {
     decoder: Decoder,
     unverified: Unverified,
+    /// The first offset that has not been read, of each partition that is not `unverified`.
+    offsets: HashMap<i32, i64>,
+    damaged: DamagedPartitions,
     /// While this is full the reader waits, and the consumer stops fetching.
     batches: mpsc::Sender<Result<Batch, Unavailable>>,
 }
 
 impl Reader {
-    pub(super) const fn new(
+    pub(super) fn new(
+        topic: String,
         decoder: Decoder,
         unverified: Unverified,
         batches: mpsc::Sender<Result<Batch, Unavailable>>,
@@ -56,15 +63,20 @@ impl Reader {
         Self {
             decoder,
             unverified,
+            offsets: HashMap::new(),
+            damaged: DamagedPartitions::new(topic),
             batches,
         }
     }
 
-    pub(super) fn poll(&self, consumer: &BaseConsumer<Events>) {
+    pub(super) fn poll(&mut self, consumer: &BaseConsumer<Events>) {
+        let previous_outage = self.damaged.outage();
         let mut batch = Batch::default();
         let result = self.fill(consumer, &mut batch);
+        batch.outage = self.damaged.outage();
+        let has_progress = !batch.messages.is_empty() || !batch.verified.is_empty();
         // Sending fails only once the source has been dropped.
-        if !batch.messages.is_empty() || !batch.verified.is_empty() {
+        if has_progress || batch.outage != previous_outage {
             let _ = self.batches.blocking_send(Ok(batch));
         }
         if let Err(error) = result {
@@ -72,7 +84,12 @@ impl Reader {
         }
     }
 
-    fn fill(&self, consumer: &BaseConsumer<Events>, batch: &mut Batch) -> Result<(), KafkaError> {
+    fn fill(
+        &mut self,
+        consumer: &BaseConsumer<Events>,
+        batch: &mut Batch,
+    ) -> Result<(), KafkaError> {
+        self.damaged.retry_due(consumer)?;
         let mut wait = POLL_INTERVAL;
         while batch.messages.len() < MAX_BATCH_MESSAGES
             && batch.bytes < MAX_BATCH_BYTES
@@ -81,6 +98,9 @@ impl Reader {
             wait = Duration::ZERO;
             match polled {
                 Ok(record) => self.add(consumer, &record, batch)?,
+                Err(KafkaError::MessageConsumption(Code::BadMessage)) => {
+                    self.on_damage(consumer)?;
+                }
                 // `decompress` has put off a batch until the next fetch.
                 Err(KafkaError::MessageConsumption(Code::BadCompression)) => {}
                 // `Events` reports an outage. The other brokers' partitions go on until then.
@@ -96,8 +116,21 @@ impl Reader {
         Ok(())
     }
 
+    fn on_damage(&mut self, consumer: &BaseConsumer<Events>) -> Result<(), KafkaError> {
+        let error = || KafkaError::MessageConsumption(Code::BadMessage);
+        let partition = failed_partition().ok_or_else(error)?;
+        let stored = self.unverified.lock().remove(&partition);
+        if let Some(stored) = stored {
+            // The batch may end before the position, and then only the verification needs it.
+            self.offsets.insert(partition, stored.offset);
+            return self.damaged.seek(consumer, partition, stored.offset);
+        }
+        let offset = *self.offsets.get(&partition).ok_or_else(error)?;
+        self.damaged.hold(consumer, partition, offset)
+    }
+
     fn add(
-        &self,
+        &mut self,
         consumer: &BaseConsumer<Events>,
         record: &BorrowedMessage<'_>,
         batch: &mut Batch,
@@ -110,6 +143,8 @@ impl Reader {
                 .is_none()
                 .then(|| checksum(record.key(), record.payload())),
         };
+        self.offsets.insert(partition, position.offset);
+        self.damaged.on_record(partition);
         let stored = self.unverified.lock().remove(&partition);
         if let Some(stored) = stored.filter(|stored| stored.offset == position.offset) {
             let checksums = stored.checksum.zip(position.checksum);
@@ -123,6 +158,7 @@ impl Reader {
                 consumer.seek(topic, partition, Offset::Beginning, LOOKUP_TIMEOUT)?;
                 position.offset = 0;
                 position.checksum = None;
+                self.offsets.insert(partition, 0);
             }
             batch.verified.push((partition as usize, position));
             return Ok(());

@@ -35,6 +35,8 @@ struct KafkaSource {
     monitor: Monitor,
     /// From the latest check.
     partial_outage: Option<Unavailable>,
+    /// From the latest batch.
+    damage: Option<Unavailable>,
 }
 
 pub(in crate::kinds::kafka) fn connect_source(
@@ -59,10 +61,11 @@ pub(in crate::kinds::kafka) fn connect_source(
             .set("fetch.error.backoff.ms", "100");
         let events = Events::new(&config.connection)?;
         let create = move || properties.create_with_context(events);
-        let monitor = Monitor::start(&config.connection, config.position.topic.clone()).await?;
+        let topic = config.position.topic.clone();
+        let monitor = Monitor::start(&config.connection, topic.clone()).await?;
         let (sender, batches) = mpsc::channel(1);
         let unverified = Unverified::default();
-        let reader = Reader::new(config.decoder, unverified.clone(), sender);
+        let mut reader = Reader::new(topic, config.decoder, unverified.clone(), sender);
         let mut source = KafkaSource {
             consumer: Polled::start(create, move |consumer| reader.poll(consumer)).await?,
             batches,
@@ -74,6 +77,7 @@ pub(in crate::kinds::kafka) fn connect_source(
             commit_due: None,
             monitor,
             partial_outage: None,
+            damage: None,
         };
         let count = source.list_partitions(config.start).await?;
         if !config.context.is_connection_test {
@@ -246,7 +250,10 @@ impl KafkaSource {
             }
             let receiving = timeout(COMMIT_INTERVAL, self.batches.recv());
             if let Ok(batch) = self.consumer.context().unless_down(receiving).await? {
-                return batch.ok_or_else(|| Unavailable::new("the Kafka client has stopped"))?;
+                let stopped = || Unavailable::new("the Kafka client has stopped");
+                let mut batch = batch.ok_or_else(stopped)??;
+                self.damage = batch.outage.take();
+                return Ok(batch);
             }
         }
     }
@@ -276,7 +283,7 @@ impl Source for KafkaSource {
     }
 
     fn partial_outage(&self) -> Option<&Unavailable> {
-        self.partial_outage.as_ref()
+        self.partial_outage.as_ref().or(self.damage.as_ref())
     }
 
     fn position(&self) -> String {
