@@ -133,6 +133,19 @@ impl TestCa {
         identity
     }
 
+    /// A valid chain through an intermediate CA. That is preceded by `count` forgeries, which have
+    /// its name and name this CA as their issuer.
+    pub fn issue_with_forged_cas(&self, name: &str, count: u64) -> ClientIdentity {
+        let expires = SystemTime::now() + Duration::from_secs(3_600);
+        let mut identity = self.issue_through_renewed_ca(name, &[expires]);
+        let expiries = (0..count).map(|extra| expires + Duration::from_secs(extra));
+        let forged = Self::generate().issue_through_renewed_ca(name, &Vec::from_iter(expiries));
+        let genuine = identity.chain.split_off(1);
+        identity.chain.extend(forged.chain.into_iter().skip(1));
+        identity.chain.extend(genuine);
+        identity
+    }
+
     /// Writes `clients.crl`, a list that revokes the client certificates of `names` and was due
     /// for an update in 2001. Returns its path.
     pub fn revoke(&self, names: &[&str]) -> PathBuf {

@@ -544,6 +544,23 @@ fn chain_with_too_many_paths_is_refused_although_one_is_valid() {
 }
 
 #[test]
+fn chain_that_takes_too_many_signatures_is_refused_although_it_is_valid() {
+    let ca = TestCa::generate();
+    let broker = tls_broker(requiring_certificates(&ca));
+    let connector = |forgeries| {
+        let identity = ca.issue_with_forged_cas("a", forgeries);
+        tls_connector(ca.client_config_with(&[&TLS13], Some(identity), &[]))
+    };
+    expect_served(&broker, &connector(8));
+    let costly = connector(60);
+    // The listener remembers the signatures, which must not change its verdict.
+    for _ in 0..2 {
+        let error = handshake_error(&broker, &costly);
+        assert!(error.contains("CertificateUnknown"), "{error}");
+    }
+}
+
+#[test]
 fn expiry_of_a_chain_follows_changes_of_the_trusted_cas() {
     let ca = TestCa::generate();
     let bundle = ca.file_path("bundle.pem");
