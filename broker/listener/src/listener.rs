@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use quorate_conf::ListenerKind;
+use quorate_conf::{ListenerKind, Verify};
 use quorate_model::ids::Timestamp;
 use quorate_mqtt::time::MonotonicTime;
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
@@ -131,6 +131,13 @@ impl Listener {
     /// passes on plaintext.
     pub fn needs_tls_handshake(&self) -> bool {
         self.tls.is_some() && self.config().id.kind != ListenerKind::Quic
+    }
+
+    /// Whether TLS handshakes ask for the client's certificate.
+    pub fn verifies_clients(&self) -> bool {
+        let config = self.config();
+        let tls = config.tls.as_ref();
+        tls.is_some_and(|tls| tls.verify != Verify::None)
     }
 
     /// Returns the protocol layers and rate limits for a new connection.

@@ -19,7 +19,7 @@ use quorate_mqtt::session::Input;
 use crate::messaging::authorization::CertificateState;
 use crate::messaging::{authorization, delivery, subscribe};
 use crate::shared::Shared;
-use crate::state::connection::Connections;
+use crate::state::connection::{Connection, Connections};
 use crate::state::session::{Loss, Sessions};
 use crate::state::turn::{Effect, Turn};
 use crate::util::ids::{SessionHandle, SessionKey};
@@ -27,8 +27,9 @@ use crate::util::{Sweep, TenantSweeps};
 
 /// Session slots that a sweep visits in one turn.
 pub(crate) const SWEEP_SLOTS_PER_TURN: u32 = 1_024;
-/// What verifying a certificate again counts for. It takes up to a millisecond.
-const SLOTS_PER_VERIFICATION: u32 = 128;
+/// What each certificate of a chain counts for when that is verified again. Its signature takes up
+/// to a millisecond.
+const SLOTS_PER_CERTIFICATE: u32 = 128;
 /// Above this many filters, a session's review covers only the subscriptions that may have to be
 /// suspended, and each of its deliveries is checked against the rules instead.
 const MAX_REVIEWED_FILTERS: usize = 1_024;
@@ -69,8 +70,12 @@ impl RevocationHandler<'_> {
             return true;
         };
         let state = authorization::certificate_state(self.shared, self.connections, key);
-        if state == CertificateState::Doubtful {
-            self.certificate_sweep.spend(SLOTS_PER_VERIFICATION);
+        let names = self.connections.get(key).and_then(Connection::client_names);
+        let cost = SLOTS_PER_CERTIFICATE * names.map_or(0, |names| names.certificate_count as u32);
+        if state == CertificateState::Doubtful
+            && !authorization::confirm_certificate(self.shared, self.connections, key)
+        {
+            self.certificate_sweep.spend(cost);
             if !authorization::verify_certificate(self.shared, self.connections, key) {
                 tracing::debug!("disconnecting client: its listener no longer trusts its CA");
                 let reason = ReasonCode::NotAuthorized;
@@ -81,7 +86,7 @@ impl RevocationHandler<'_> {
         }
         let entry = &mut self.sessions[session];
         if authorization::is_expiry_outdated(self.shared, self.connections, entry) {
-            self.certificate_sweep.spend(SLOTS_PER_VERIFICATION);
+            self.certificate_sweep.spend(cost);
             authorization::update_expiry(self.shared, self.connections, entry);
             self.sessions.arm_timer(session, self.turn);
         }

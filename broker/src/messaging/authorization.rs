@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use quorate_auth::Refusal;
 use quorate_listener::{ClientNames, Layers, ReloadableTls};
 use quorate_model::access::{Client, Decision, Permissions, Policy, Principal, Reason, UserName};
-use quorate_model::ids::TenantId;
+use quorate_model::ids::{TenantId, Timestamp};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::topic::reserved::reserved_prefix;
 use quorate_mqtt::reason::ReasonCode;
@@ -104,7 +104,7 @@ pub(crate) enum CertificateState {
     /// Also if there is none.
     Valid,
     Revoked,
-    /// The listener has lost a CA. [`verify_certificate`] finds out whether that matters.
+    /// The listener has lost a CA, which may not be the client's.
     Doubtful,
 }
 
@@ -128,7 +128,22 @@ pub(crate) fn certificate_state(
     }
 }
 
-/// Whether the listener still trusts the client's certificate. This verifies signatures.
+/// Whether the listener still trusts the CA that the client's handshake has relied on. This
+/// verifies no signature.
+pub(crate) fn confirm_certificate(
+    shared: &Shared,
+    connections: &Connections,
+    key: ConnectionKey,
+) -> bool {
+    let Some(connection) = connections.get(key) else {
+        return true;
+    };
+    check_trust(shared, connection, |tls, names| {
+        tls.authorities_of(names).is_some()
+    })
+}
+
+/// Whether any of the listener's CAs vouches for the client. This verifies signatures.
 pub(crate) fn verify_certificate(
     shared: &Shared,
     connections: &Connections,
@@ -137,13 +152,22 @@ pub(crate) fn verify_certificate(
     let Some(connection) = connections.get(key) else {
         return true;
     };
+    let chain = connection.layers().and_then(Layers::peer_certificates);
+    check_trust(shared, connection, |tls, names| tls.accepts(names, chain))
+}
+
+/// A certificate that passes `check` is no longer doubtful.
+fn check_trust(
+    shared: &Shared,
+    connection: &Connection,
+    check: impl FnOnce(&ReloadableTls, &ClientNames) -> bool,
+) -> bool {
     let Some((tls, names)) = certificate(shared, connection) else {
         return true;
     };
-    // Read first, so that a removal during the verification leaves the certificate doubtful.
+    // Read first, so that a removal during the check leaves the certificate doubtful.
     let removals = tls.ca_removals();
-    let chain = connection.layers().and_then(Layers::peer_certificates);
-    let is_trusted = tls.authorities_of(names, chain).is_some();
+    let is_trusted = check(tls, names);
     if is_trusted {
         connection.ca_removals.set(removals);
     }
@@ -161,24 +185,54 @@ fn certificate<'a>(
     names.is_verified_here().then_some((tls, names))
 }
 
-/// Determines when the credentials of a connected client expire. The caller must then arm the
-/// session's timer. This may verify signatures.
+/// Determines when the credentials of a client that has just logged in expire. The caller must then
+/// arm the session's timer. This verifies no signature: if the listener's CAs have changed since
+/// the handshake, the sweep does that.
+pub(crate) fn init_expiry(
+    shared: &Shared,
+    connections: &Connections,
+    entry: &mut SessionEntry,
+    turn: &mut Turn,
+) {
+    let Some(connection) = entry.connection.and_then(|key| connections.get(key)) else {
+        return;
+    };
+    let Some((tls, names)) = certificate(shared, connection) else {
+        return set_expiry(shared, entry, None, 0);
+    };
+    set_expiry(shared, entry, names.chain_expires, names.ca_changes);
+    if names.ca_changes != tls.ca_changes() {
+        turn.emit(Effect::SweepCertificates);
+    }
+}
+
+/// Like [`init_expiry`], but by the CAs in force. This may verify signatures.
 pub(crate) fn update_expiry(shared: &Shared, connections: &Connections, entry: &mut SessionEntry) {
     let Some(connection) = entry.connection.and_then(|key| connections.get(key)) else {
         return;
     };
-    let certificate = certificate(shared, connection);
+    let Some((tls, names)) = certificate(shared, connection) else {
+        return;
+    };
     // Read first, so that a change during the verification leaves the expiry outdated.
-    let ca_changes = certificate.map_or(0, |(tls, _)| tls.ca_changes());
+    let ca_changes = tls.ca_changes();
     let chain = connection.layers().and_then(Layers::peer_certificates);
-    let certificate_expiry = certificate.and_then(|(tls, names)| tls.expiry_of(names, chain));
-    let expires = entry.access.identity().expires(certificate_expiry);
+    set_expiry(shared, entry, tls.expiry_of(names, chain), ca_changes);
+}
+
+fn set_expiry(
+    shared: &Shared,
+    entry: &mut SessionEntry,
+    chain_expires: Option<Timestamp>,
+    ca_changes: u16,
+) {
+    let expires = entry.access.identity().expires(chain_expires);
     let expires = expires.map_or(MonotonicTime::NEVER, |time| shared.monotonic_at(time));
     entry.access.set_expires(expires, ca_changes);
 }
 
-/// Whether the listener's CAs have changed since [`update_expiry`], and that may have moved the
-/// expiry of the client's chain.
+/// Whether the listener's CAs have changed since the expiry of the client's chain was determined,
+/// and that may have moved it.
 pub(crate) fn is_expiry_outdated(
     shared: &Shared,
     connections: &Connections,

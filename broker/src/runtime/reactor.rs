@@ -463,11 +463,15 @@ impl Reactor {
         if self.packet_handler().pause_if_full(key) {
             return false;
         }
-        if self.connections.take_needs_handshake(key)
-            && !self.admission_handler().admit_handshake(key)
+        if let Some(step) = self.connections.take_handshake_step(key)
+            && !self.admission_handler().admit_handshake(key, step)
         {
             return false;
         }
+        self.read_admitted(key)
+    }
+
+    fn read_admitted(&mut self, key: ConnectionKey) -> bool {
         let mut buffers = self.connections.take_read_buffers();
         let received = self.connections.read(key, &mut buffers, &mut self.turn);
         let has_input = received.is_some();
@@ -1070,6 +1074,7 @@ impl Reactor {
                 self.revocation_handler().review(session);
                 self.read_handler().on_reviewed(session, has_deferred);
             }
+            Effect::SweepCertificates => self.certificate_sweep.restart(self.sessions.slot_count()),
             Effect::ReviewObjects(session) => self.object_handler().review_session(session),
             Effect::ReviewObject(change) => {
                 self.object_handler()
@@ -1813,7 +1818,9 @@ impl Reactor {
         while let Some(key) = self.admission_handler().next_handshake() {
             self.connections
                 .unpause(key, PauseReason::AwaitingAdmission);
-            self.read(key);
+            if !self.packet_handler().pause_if_full(key) {
+                self.read_admitted(key);
+            }
         }
         while let Some(key) = self.admission_handler().next_claim() {
             self.connections

@@ -35,7 +35,7 @@ use websocket::WebSocketLayer;
 
 use crate::output::{Output, WriteStatus};
 use crate::proxy_protocol;
-use crate::tls::ClientNames;
+use crate::tls::{ClientNames, ReloadableTls};
 
 /// The layers of one connection.
 #[derive(Debug, Default)]
@@ -174,6 +174,23 @@ impl Layers {
     pub fn is_mid_tls_handshake(&self) -> bool {
         matches!(self.close_reason, None | Some(LayerCloseReason::Closed))
             && self.tls.as_ref().is_some_and(|tls| tls.is_mid_handshake())
+    }
+
+    /// Whether further input can still be part of a TLS handshake.
+    #[inline]
+    pub fn awaits_tls_handshake(&self) -> bool {
+        self.close_reason.is_none() && self.tls.as_ref().is_some_and(|tls| !tls.is_established())
+    }
+
+    /// Completes [`Self::client_names`] for the login. Must follow the call of [`Self::decode`]
+    /// that has yielded them.
+    pub fn record_client_path(&mut self, listener: &ReloadableTls) {
+        let chain = self.tls.as_ref().and_then(|tls| tls.peer_certificates());
+        if let Some(chain) = chain
+            && let Some(names) = &mut self.client_names
+        {
+            listener.record_path(names, chain);
+        }
     }
 
     /// Whether the TLS handshake has completed, and neither data nor an error has followed it.

@@ -172,6 +172,10 @@ impl TlsLayer {
         self.hello.is_none() && !self.is_established
     }
 
+    pub(super) const fn is_established(&self) -> bool {
+        self.is_established
+    }
+
     pub(super) const fn is_unused(&self) -> bool {
         self.is_established && !self.has_received_data
     }

@@ -230,7 +230,8 @@ pub(super) async fn serve(
         Ok(Err(error)) => return state.host.on_refused(peer, &QuicRefusal::Handshake(error)),
         Err(_) => return state.host.on_refused(peer, &QuicRefusal::Timeout),
     };
-    let names = started.and_then(|started| client_names(&connection, started));
+    let tls = listener.tls().zip(started);
+    let names = tls.and_then(|(tls, started)| client_names(&connection, tls, started));
     if let Some(names) = &names {
         tracing::debug!(%peer, subject = ?names.subject, "client certificate verified");
     }
@@ -296,10 +297,15 @@ fn socket_pair() -> io::Result<(tokio::net::UnixStream, UnixStream)> {
 }
 
 /// The names in the client's certificate, if it presented one. The handshake has verified it.
-fn client_names(connection: &Connection, started: UnixTime) -> Option<ClientNames> {
+fn client_names(
+    connection: &Connection,
+    tls: &ReloadableTls,
+    started: UnixTime,
+) -> Option<ClientNames> {
     let identity = connection.peer_identity()?;
     let chain = identity.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     let mut names = ClientNames::from_chain(&chain, started)?;
+    tls.record_path(&mut names, &chain);
     names.quic_certificates = *chain;
     Some(names)
 }

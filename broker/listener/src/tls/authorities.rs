@@ -1,12 +1,8 @@
 //! Finds the CAs that vouch for a client's certificate. A CA is identified by the hash of its
 //! public key, because any CA can give another any name.
-//!
-//! rustls does not report the path that it has verified, so the chain is verified a second time.
-//! The broker asks for that only in a cluster with tenants, once a listener has lost a CA, or if a
-//! client has sent a CA that expires before its own certificate.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,13 +11,21 @@ use ring::digest::{SHA256, digest};
 use rustls::RootCertStore;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
+use rustls_pki_types::{CertificateDer, SubjectPublicKeyInfoDer, TrustAnchor, UnixTime};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath, spki_for_anchor};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 
-use super::client_names::intermediate_expiry;
+use super::client_names::{ClientPath, intermediate_expiry};
+use super::error::{TooManySignatures, path_error};
+use super::signatures::{SignatureBudget, SignatureCache, hash_parts};
 use super::x509_v1::{V1Certificate, has_signed};
+
+/// The different signatures that one verification may check. Three generations of a root with one
+/// name, which are sent with all their cross-certificates, can take 30.
+const MAX_SIGNATURES: usize = 30;
+/// Added for each of the trusted CAs that have the commonest name, because all of them are tried.
+const SIGNATURES_PER_NAMESAKE: usize = 2;
 
 /// The SHA-256 hash of a SubjectPublicKeyInfo in DER.
 type KeyHash = [u8; 32];
@@ -52,10 +56,14 @@ pub fn authority_key_hashes(pem: &str) -> Result<Vec<[u8; 32]>, String> {
 #[derive(Debug)]
 pub(super) struct Authorities {
     pub(super) roots: Arc<RootCertStore>,
+    /// The [`anchor_hash`] of each of `roots`.
+    anchors: BTreeSet<[u8; 32]>,
     /// For each CA that another in the file has signed, that other one. A verified path ends at the
     /// first CA that is in the file, which must not hide those above it.
     parents: BTreeMap<KeyHash, KeyHash>,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
+    max_signatures: usize,
+    signatures: SignatureCache,
 }
 
 impl Authorities {
@@ -67,34 +75,86 @@ impl Authorities {
         for ca in cas {
             roots.add(ca.clone())?;
         }
+        let mut namesakes = BTreeMap::<&[u8], usize>::new();
+        for ca in &roots.roots {
+            *namesakes.entry(&*ca.subject).or_default() += 1;
+        }
+        let most_namesakes = namesakes.into_values().max().unwrap_or(0);
         Ok(Self {
+            anchors: roots.roots.iter().map(anchor_hash).collect(),
             roots: Arc::new(roots),
             parents: find_parents(cas, &algorithms),
             algorithms,
+            max_signatures: MAX_SIGNATURES + SIGNATURES_PER_NAMESAKE * most_namesakes,
+            signatures: SignatureCache::default(),
         })
     }
 
     /// Whether these have all of `others`, with the same names, keys and constraints.
     pub(super) fn include(&self, others: &Self) -> bool {
-        let mut others = others.roots.roots.iter();
-        others.all(|ca| self.roots.roots.contains(ca))
+        self.anchors.is_superset(&others.anchors)
     }
 
-    /// The CAs above the first certificate of `chain`, from the root down. `None` if it is invalid.
-    pub(super) fn above(
+    /// Whether these have the CA at which `path` ends.
+    pub(super) fn uphold(&self, path: &ClientPath) -> bool {
+        self.anchors.contains(&path.anchor)
+    }
+
+    /// Finds a valid path from `end_entity` to one of these CAs. Does not check revocation.
+    pub(super) fn verify(
         &self,
-        chain: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Option<Vec<KeyHash>> {
-        let mut path = self.verified_path(chain, now)?;
-        // CAs that have signed each other form a cycle.
-        while let Some(parent) = self.parents.get(path.last()?)
-            && !path.contains(parent)
-        {
-            path.push(*parent);
+    ) -> Result<ClientPath, rustls::Error> {
+        if let Some(certificate) = V1Certificate::parse(end_entity) {
+            // The CAs that the client has sent are not looked at, so it cannot add to the work.
+            let budget = SignatureBudget::new(&self.signatures, usize::MAX);
+            let issuer = budget.run(self.algorithms.all, |algorithms| {
+                certificate.verify(&self.roots, algorithms, now)
+            });
+            return Ok(self.complete_path(Vec::new(), issuer?));
         }
-        path.reverse();
-        Some(path)
+        let certificate = EndEntityCert::try_from(end_entity).map_err(path_error)?;
+        let budget = SignatureBudget::new(&self.signatures, self.max_signatures);
+        let verified = budget.run(self.algorithms.all, |algorithms| {
+            certificate.verify_for_usage(
+                algorithms,
+                &self.roots.roots,
+                intermediates,
+                now,
+                KeyUsage::client_auth(),
+                None,
+                None,
+            )
+        });
+        if verified.is_err() && budget.is_exceeded() {
+            return Err(TooManySignatures.into());
+        }
+        let verified = verified.map_err(path_error)?;
+        let mut cas = Vec::new();
+        for ca in verified.intermediate_certificates() {
+            cas.push(key_hash(&ca.subject_public_key_info()));
+        }
+        Ok(self.complete_path(cas, verified.anchor()))
+    }
+
+    /// `cas` are those below `anchor`, from the issuer of the client's certificate up.
+    fn complete_path(&self, mut cas: Vec<KeyHash>, anchor: &TrustAnchor<'_>) -> ClientPath {
+        let mut top = key_hash(&spki_for_anchor(anchor));
+        cas.push(top);
+        // CAs that have signed each other form a cycle.
+        while let Some(&parent) = self.parents.get(&top)
+            && !cas.contains(&parent)
+        {
+            cas.push(parent);
+            top = parent;
+        }
+        cas.reverse();
+        ClientPath {
+            key_hashes: cas.into_boxed_slice(),
+            anchor: anchor_hash(anchor),
+        }
     }
 
     /// When the last of the paths that are valid at `from` expires, or `from` if there is none.
@@ -125,43 +185,27 @@ impl Authorities {
                 Err(webpki::Error::UnknownIssuer)
             }
         };
-        let _ = certificate.verify_for_usage(
-            self.algorithms.all,
-            &self.roots.roots,
-            intermediates,
-            UnixTime::since_unix_epoch(Duration::from_millis(from.get())),
-            KeyUsage::client_auth(),
-            None,
-            Some(&visit),
-        );
+        let budget = SignatureBudget::new(&self.signatures, self.max_signatures);
+        budget.run(self.algorithms.all, |algorithms| {
+            let _ = certificate.verify_for_usage(
+                algorithms,
+                &self.roots.roots,
+                intermediates,
+                UnixTime::since_unix_epoch(Duration::from_millis(from.get())),
+                KeyUsage::client_auth(),
+                None,
+                Some(&visit),
+            );
+        });
         latest.get()
     }
+}
 
-    /// From the certificate's issuer up to the trust anchor.
-    fn verified_path(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Option<Vec<KeyHash>> {
-        let (end_entity, intermediates) = chain.split_first()?;
-        if let Some(certificate) = V1Certificate::parse(end_entity) {
-            let issuer = certificate.verify(&self.roots, &self.algorithms, now);
-            return Some(vec![key_hash(&issuer.ok()?)]);
-        }
-        let certificate = EndEntityCert::try_from(end_entity).ok()?;
-        let verified = certificate.verify_for_usage(
-            self.algorithms.all,
-            &self.roots.roots,
-            intermediates,
-            now,
-            KeyUsage::client_auth(),
-            None,
-            None,
-        );
-        let verified = verified.ok()?;
-        let mut path = Vec::new();
-        for ca in verified.intermediate_certificates() {
-            path.push(key_hash(&ca.subject_public_key_info()));
-        }
-        path.push(key_hash(&spki_for_anchor(verified.anchor())));
-        Some(path)
-    }
+/// Covers all that verification uses of a trusted CA: its name, key and constraints.
+fn anchor_hash(anchor: &TrustAnchor<'_>) -> [u8; 32] {
+    let mut parts: Vec<&[u8]> = vec![&*anchor.subject, &*anchor.subject_public_key_info];
+    parts.extend(anchor.name_constraints.as_deref());
+    hash_parts(&parts)
 }
 
 fn find_parents(
@@ -248,10 +292,10 @@ mod tests {
         let der = |ca: &&Ca| ca.certificate.der().clone();
         let algorithms = quorate_outbound::provider().signature_verification_algorithms;
         let trusted = Vec::from_iter(trusted.iter().map(der));
-        let mut chain = vec![issuer.issue().der().clone()];
-        chain.extend(presented.iter().map(der));
+        let presented = Vec::from_iter(presented.iter().map(der));
         let authorities = Authorities::new(&trusted, algorithms).unwrap();
-        authorities.above(&chain, UnixTime::now())
+        let path = authorities.verify(issuer.issue().der(), &presented, UnixTime::now());
+        Some(path.ok()?.key_hashes.into_vec())
     }
 
     #[test]
@@ -273,6 +317,14 @@ mod tests {
         let middle = Ca::new("middle", Some(&namesake));
         let path = above(&[&middle, &victim], &middle, &[&victim]);
         assert_eq!(path, Some(vec![middle.hash()]));
+    }
+
+    #[test]
+    fn trusted_cas_with_one_name_are_all_tried() {
+        let cas = [(); MAX_SIGNATURES + 5].map(|()| Ca::new("ca", None));
+        let last = &cas[cas.len() - 1];
+        let path = above(&cas.each_ref(), last, &[]);
+        assert_eq!(path, Some(vec![last.hash()]));
     }
 
     #[test]

@@ -34,6 +34,23 @@ pub struct ClientNames {
     pub(crate) chain: Box<[CertificateId]>,
     /// What a QUIC client has presented. Over TCP, the TLS layer keeps that.
     pub(crate) quic_certificates: Vec<CertificateDer<'static>>,
+    /// How many certificates it has presented.
+    pub certificate_count: usize,
+    /// As of the end of the handshake. `None` if the CAs in force then did not accept it.
+    pub(crate) path: Option<ClientPath>,
+    /// From when those CAs will refuse it.
+    pub chain_expires: Option<Timestamp>,
+    /// The listener's count of CA changes at that time.
+    pub ca_changes: u16,
+}
+
+/// A verified path from a client's certificate to a CA in `client_ca`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ClientPath {
+    /// Those of the CAs above the certificate, from the root down.
+    pub(super) key_hashes: Box<[[u8; 32]]>,
+    /// Identifies the trusted CA at which the verification has ended.
+    pub(super) anchor: [u8; 32],
 }
 
 impl ClientNames {
@@ -43,6 +60,7 @@ impl ClientNames {
         let (end_entity, intermediates) = chain.split_first()?;
         let mut names = Self::from_certificate(end_entity);
         names.chain = CertificateId::of_chain(end_entity, intermediates);
+        names.certificate_count = chain.len();
         // Devices often still send a CA that has expired, which cannot be in the verified path.
         let started = Timestamp::new(started.as_secs().saturating_mul(1_000));
         let expiries = intermediates.iter().filter_map(intermediate_expiry);

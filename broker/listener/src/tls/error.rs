@@ -1,10 +1,11 @@
 //! Errors from loading a listener's certificate, private key, client CAs or revocation lists, and
-//! from verifying a client certificate of X.509 version 1.
+//! from verifying a client certificate.
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use rustls::ExtendedKeyPurpose;
 use rustls_pki_types::pem;
 use thiserror::Error;
 
@@ -71,5 +72,59 @@ impl From<V1Refusal> for rustls::Error {
     fn from(refusal: V1Refusal) -> Self {
         let cause = rustls::OtherError(Arc::new(refusal));
         Self::InvalidCertificate(rustls::CertificateError::Other(cause))
+    }
+}
+
+#[derive(Debug, Error)]
+#[error("its CAs take too many signatures to check; send only those that it needs")]
+pub(super) struct TooManySignatures;
+
+impl From<TooManySignatures> for rustls::Error {
+    fn from(refusal: TooManySignatures) -> Self {
+        let cause = rustls::OtherError(Arc::new(refusal));
+        Self::InvalidCertificate(rustls::CertificateError::Other(cause))
+    }
+}
+
+/// Converts as rustls does in private. The variant selects the alert that the client gets.
+pub(super) fn path_error(error: webpki::Error) -> rustls::Error {
+    use rustls::CertificateError as Refusal;
+    use webpki::Error as Cause;
+
+    let refusal = match error {
+        Cause::BadDer | Cause::BadDerTime | Cause::TrailingData(_) => Refusal::BadEncoding,
+        Cause::CertNotValidYet { time, not_before } => {
+            Refusal::NotValidYetContext { time, not_before }
+        }
+        Cause::CertExpired { time, not_after } => Refusal::ExpiredContext { time, not_after },
+        Cause::InvalidCertValidity => Refusal::Expired,
+        Cause::UnknownIssuer => Refusal::UnknownIssuer,
+        Cause::InvalidSignatureForPublicKey => Refusal::BadSignature,
+        Cause::UnsupportedSignatureAlgorithmContext(context) => {
+            Refusal::UnsupportedSignatureAlgorithmContext {
+                signature_algorithm_id: context.signature_algorithm_id,
+                supported_algorithms: context.supported_algorithms,
+            }
+        }
+        Cause::UnsupportedSignatureAlgorithmForPublicKeyContext(context) => {
+            Refusal::UnsupportedSignatureAlgorithmForPublicKeyContext {
+                signature_algorithm_id: context.signature_algorithm_id,
+                public_key_algorithm_id: context.public_key_algorithm_id,
+            }
+        }
+        Cause::RequiredEkuNotFoundContext(context) => Refusal::InvalidPurposeContext {
+            required: ExtendedKeyPurpose::ClientAuth,
+            presented: context.present.into_iter().map(key_purpose).collect(),
+        },
+        cause => Refusal::Other(rustls::OtherError(Arc::new(cause))),
+    };
+    refusal.into()
+}
+
+fn key_purpose(oid: Vec<usize>) -> ExtendedKeyPurpose {
+    if oid == webpki::KeyUsage::SERVER_AUTH_REPR {
+        ExtendedKeyPurpose::ServerAuth
+    } else {
+        ExtendedKeyPurpose::Other(oid)
     }
 }

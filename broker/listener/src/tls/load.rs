@@ -66,7 +66,7 @@ pub(super) fn load(
     let builder = ServerConfig::builder_with_details(Arc::clone(&provider), Arc::clone(clock))
         .with_protocol_versions(versions)?;
     let authorities = Authorities::new(&cas, provider.signature_verification_algorithms);
-    let authorities = authorities.map_err(|error| invalid_ca(config, &error))?;
+    let authorities = Arc::new(authorities.map_err(|error| invalid_ca(config, &error))?);
     let verifies_clients = config.verify != Verify::None;
     let builder = if verifies_clients {
         let verifier = client_verifier(config, &authorities, Arc::clone(&provider), in_force)?;
@@ -105,7 +105,7 @@ pub(super) fn load(
     expiries.extend(next_update.map(|expiry| ("crl", expiry)));
     Ok(LoadedTls {
         server: Arc::new(tls),
-        authorities: Arc::new(authorities),
+        authorities,
         revocations,
         expiries,
     })
@@ -155,12 +155,12 @@ fn invalid_ca(config: &ListenerTls, cause: &dyn Display) -> CertificateError {
 
 fn client_verifier(
     config: &ListenerTls,
-    authorities: &Authorities,
+    authorities: &Arc<Authorities>,
     provider: Arc<CryptoProvider>,
     revocations: &Arc<RwLock<Revocations>>,
 ) -> Result<ClientVerifier, CertificateError> {
     let roots = Arc::clone(&authorities.roots);
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider);
+    let builder = WebPkiClientVerifier::builder_with_provider(roots, provider);
     let builder = match config.verify {
         Verify::Optional => builder.allow_unauthenticated(),
         Verify::None | Verify::Required => builder,
@@ -170,8 +170,8 @@ fn client_verifier(
         .map_err(|error| invalid_ca(config, &error))?;
     Ok(ClientVerifier {
         inner,
-        v1_cas: config.allow_v1_certificates.then_some(roots),
-        algorithms: authorities.algorithms,
+        authorities: Arc::clone(authorities),
+        allows_v1: config.allow_v1_certificates,
         revocations: Arc::clone(revocations),
     })
 }

@@ -4,7 +4,8 @@
 //! time, and `client_names` extracts the names from a client's certificate. `verifier` refuses the
 //! certificates in `revocation`'s index, and `expiry` says when a file must be replaced.
 //! `client_hello` adapts the configuration to a small TLS stack, and `x509_v1` verifies the
-//! certificates of version 1. `authorities` finds the CAs that decide a client's tenant.
+//! certificates of version 1. `authorities` finds a client's path to a trusted CA, within the
+//! budget of `signatures`.
 
 mod authorities;
 mod client_hello;
@@ -14,6 +15,7 @@ mod expiry;
 mod load;
 mod reloadable;
 mod revocation;
+mod signatures;
 mod verifier;
 mod x509_v1;
 

@@ -11,7 +11,7 @@ use rustls::time_provider::TimeProvider;
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::authorities::Authorities;
-use super::client_names::ClientNames;
+use super::client_names::{ClientNames, ClientPath};
 use super::error::CertificateError;
 use super::expiry::Expiry;
 use super::load::{LoadedTls, load};
@@ -105,17 +105,36 @@ impl ReloadableTls {
         self.revocations.read().contains_any(&client.chain)
     }
 
-    /// The key hashes of the CAs above the certificate of a client, from the root down. `chain` is
-    /// what it has sent over TCP. This verifies signatures. `None` if the CAs in force do not accept
-    /// it.
-    pub fn authorities_of(
-        &self,
-        client: &ClientNames,
-        chain: Option<&[CertificateDer<'static>]>,
-    ) -> Option<Vec<[u8; 32]>> {
+    /// Records in `client` all that its login needs to know of `chain`, which a handshake has just
+    /// accepted. rustls does not report the path, so this verifies the chain again, normally from
+    /// the results that the handshake has left in the cache.
+    pub(crate) fn record_path(&self, client: &mut ClientNames, chain: &[CertificateDer<'static>]) {
+        // Read first, so that a change from now on leaves the expiry outdated.
+        client.ca_changes = self.ca_changes();
+        client.path = self.find_path(chain);
+        client.chain_expires = self.expiry_of(client, Some(chain));
+    }
+
+    /// The key hashes of the CAs above the certificate of a client, from the root down. `None` if
+    /// the path of its handshake does not end at a CA in force. This verifies no signature.
+    pub fn authorities_of<'a>(&self, client: &'a ClientNames) -> Option<&'a [[u8; 32]]> {
+        let path = client.path.as_ref()?;
+        let is_upheld = self.authorities.lock().uphold(path);
+        is_upheld.then_some(&*path.key_hashes)
+    }
+
+    /// Whether the client has any path to the CAs in force. `chain` is what it has sent over TCP.
+    /// This verifies signatures.
+    pub fn accepts(&self, client: &ClientNames, chain: Option<&[CertificateDer<'static>]>) -> bool {
         let chain = chain.unwrap_or(&client.quic_certificates);
+        self.find_path(chain).is_some()
+    }
+
+    fn find_path(&self, chain: &[CertificateDer<'static>]) -> Option<ClientPath> {
+        let (end_entity, intermediates) = chain.split_first()?;
+        let now = self.now()?;
         let authorities = Arc::clone(&self.authorities.lock());
-        authorities.above(chain, self.now()?)
+        authorities.verify(end_entity, intermediates, now).ok()
     }
 
     /// From when the CAs in force will refuse the client. `chain` is what it has sent over TCP.

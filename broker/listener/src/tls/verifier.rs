@@ -1,28 +1,26 @@
-//! Adds revocation lists and X.509 version 1 to rustls' verification of client certificates.
+//! Verifies client certificates during a handshake. Unlike rustls' own verifier, this limits the
+//! work, and knows the revocation lists in force and X.509 version 1.
 
 use std::sync::Arc;
 
 use parking_lot::RwLock;
 use quorate_outbound::check_chain_limits;
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
-    SignatureScheme,
-};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, UnixTime};
 
+use super::authorities::Authorities;
 use super::error::V1Refusal;
 use super::revocation::{CertificateId, Revocations};
 use super::x509_v1::{V1Certificate, predates_v3};
 
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
+    /// Does all but verify the chain.
     pub(super) inner: Arc<dyn ClientCertVerifier>,
-    /// The CAs of `inner`, if the listener accepts certificates of version 1.
-    pub(super) v1_cas: Option<Arc<RootCertStore>>,
-    pub(super) algorithms: WebPkiSupportedAlgorithms,
+    pub(super) authorities: Arc<Authorities>,
+    pub(super) allows_v1: bool,
     /// Shared by all configurations of the listener. A connection keeps its configuration alive,
     /// and must not keep replaced lists alive with it.
     pub(super) revocations: Arc<RwLock<Revocations>>,
@@ -43,24 +41,16 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if self.v1_cas.is_none() && predates_v3(end_entity) {
+        if !self.allows_v1 && predates_v3(end_entity) {
             return Err(V1Refusal::Version1NotAllowed.into());
         }
         check_chain_limits(end_entity, intermediates)?;
-        let verified = match V1Certificate::parse(end_entity).zip(self.v1_cas.as_deref()) {
-            Some((certificate, cas)) => {
-                certificate.verify(cas, &self.algorithms, now)?;
-                ClientCertVerified::assertion()
-            }
-            None => self
-                .inner
-                .verify_client_cert(end_entity, intermediates, now)?,
-        };
+        self.authorities.verify(end_entity, intermediates, now)?;
         let chain = CertificateId::of_chain(end_entity, intermediates);
         if self.revocations.read().contains_any(&chain) {
             return Err(CertificateError::Revoked.into());
         }
-        Ok(verified)
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -70,7 +60,9 @@ impl ClientCertVerifier for ClientVerifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         match V1Certificate::parse(cert) {
-            Some(cert) => cert.verify_tls12_signature(message, signature, &self.algorithms),
+            Some(cert) => {
+                cert.verify_tls12_signature(message, signature, &self.authorities.algorithms)
+            }
             None => self.inner.verify_tls12_signature(message, cert, signature),
         }
     }
@@ -82,7 +74,9 @@ impl ClientCertVerifier for ClientVerifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         match V1Certificate::parse(cert) {
-            Some(cert) => cert.verify_tls13_signature(message, signature, &self.algorithms),
+            Some(cert) => {
+                cert.verify_tls13_signature(message, signature, &self.authorities.algorithms)
+            }
             None => self.inner.verify_tls13_signature(message, cert, signature),
         }
     }

@@ -7,7 +7,7 @@ use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore};
 use rustls_pki_types::{
-    CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
+    CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, TrustAnchor, UnixTime,
 };
 use webpki::{EndEntityCert, RawPublicKeyEntity};
 use x509_parser::asn1_rs::{Any, FromDer, ParseResult};
@@ -46,13 +46,13 @@ impl<'a> V1Certificate<'a> {
     }
 
     /// Checks the validity period and the issuer's signature, but not revocation. Returns the
-    /// issuer's key.
-    pub(super) fn verify(
+    /// issuer.
+    pub(super) fn verify<'c>(
         &self,
-        cas: &RootCertStore,
-        algorithms: &WebPkiSupportedAlgorithms,
+        cas: &'c RootCertStore,
+        algorithms: &[&dyn SignatureVerificationAlgorithm],
         now: UnixTime,
-    ) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
+    ) -> Result<&'c TrustAnchor<'static>, Error> {
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         let validity = self.0.validity();
         if now < validity.not_before.timestamp() {
@@ -68,12 +68,12 @@ impl<'a> V1Certificate<'a> {
         // A CA that has changed its key has several certificates with one name.
         for ca in cas.roots.iter().filter(|ca| *ca.subject == *issuer) {
             let key = webpki::spki_for_anchor(ca);
-            if !has_signed(&key, algorithms.all, message, signature) {
+            if !has_signed(&key, algorithms, message, signature) {
                 refusal = V1Refusal::BadSignature;
             } else if ca.name_constraints.is_some() {
                 refusal = V1Refusal::ConstrainedIssuer;
             } else {
-                return Ok(key);
+                return Ok(ca);
             }
         }
         Err(refusal.into())

@@ -1,6 +1,7 @@
-//! Admission control: decides when a new connection may start its TLS handshake, and its claim.
+//! Admission control: decides when a new connection may start its TLS handshake, have its
+//! certificate verified, and start its claim.
 //!
-//! Both are wasted if the client gives up meanwhile, so a reactor starts only as many as finish
+//! All are wasted if the client gives up meanwhile, so a reactor starts only as many as finish
 //! promptly. The other connections wait, at no cost but their memory. See `docs/design/overload.md`.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -10,6 +11,7 @@ use std::ops::RangeInclusive;
 use quorate_model::timing::Timing;
 use quorate_mqtt::time::MonotonicTime;
 
+use crate::state::connection::HandshakeStep;
 use crate::util::Window;
 use crate::util::ids::ConnectionKey;
 
@@ -18,7 +20,10 @@ const CLAIM_WINDOW: RangeInclusive<usize> = 64..=2_048;
 /// A claim that takes longer shrinks the window.
 const TARGET_CLAIM_MS: u64 = 500;
 const MAX_HANDSHAKES_PER_TURN: usize = 32;
-/// A turn starts handshakes for this long. They are slow on a node that is short of CPU.
+/// These are reads, and those that complete no message are cheap. Time limits the others.
+const MAX_VERIFICATIONS_PER_TURN: usize = 1_024;
+/// A turn starts handshakes for this long, and verifies chains for as long again. Both are slow on
+/// a node that is short of CPU.
 const HANDSHAKE_TIME_MS: u64 = 5;
 /// The limit of each lane of a queue.
 const MAX_WAITING: usize = 65_536;
@@ -43,14 +48,23 @@ pub(crate) struct Admission {
     in_flight: VecDeque<MonotonicTime>,
     claims: WaitingQueue,
     handshakes: WaitingQueue,
-    handshakes_in_turn: usize,
-    /// When the current turn stops starting handshakes.
-    handshake_deadline: MonotonicTime,
+    handshakes_in_turn: TurnBudget,
+    /// The handshakes that have started, and whose next read may verify a chain.
+    verifications: WaitingQueue,
+    verifications_in_turn: TurnBudget,
     throttle: Option<Throttle>,
     /// The waiting claims that have been admitted since the last review.
     admitted: usize,
     /// The handshakes that have started since then.
     started_handshakes: usize,
+}
+
+/// What the current turn has spent on one step of handshakes.
+#[derive(Debug)]
+struct TurnBudget {
+    count: usize,
+    /// When the turn stops taking this step.
+    deadline: MonotonicTime,
 }
 
 /// While accepting is throttled, the kernel's queue is short, and the kernel drops further attempts.
@@ -97,8 +111,9 @@ impl Admission {
             in_flight: VecDeque::new(),
             claims: WaitingQueue::default(),
             handshakes: WaitingQueue::default(),
-            handshakes_in_turn: 0,
-            handshake_deadline: MonotonicTime::NEVER,
+            handshakes_in_turn: TurnBudget::UNUSED,
+            verifications: WaitingQueue::default(),
+            verifications_in_turn: TurnBudget::UNUSED,
             throttle: None,
             admitted: 0,
             started_handshakes: 0,
@@ -106,8 +121,8 @@ impl Admission {
     }
 
     pub(crate) const fn start_turn(&mut self) {
-        self.handshakes_in_turn = 0;
-        self.handshake_deadline = MonotonicTime::NEVER;
+        self.handshakes_in_turn = TurnBudget::UNUSED;
+        self.verifications_in_turn = TurnBudget::UNUSED;
     }
 
     /// How many more connections this reactor can use, if accepting is throttled.
@@ -122,7 +137,7 @@ impl Admission {
     }
 
     pub(super) fn has_waiting(&self) -> bool {
-        !self.claims.is_empty() || !self.handshakes.is_empty()
+        !self.claims.is_empty() || !self.handshakes.is_empty() || !self.verifications.is_empty()
     }
 
     pub(super) fn may_claim_at_once(&self) -> bool {
@@ -176,9 +191,9 @@ impl Admission {
         }
     }
 
-    /// Whether the next turn can start a handshake that waits.
+    /// Whether the next turn can serve a handshake that waits.
     pub(crate) fn has_due_handshakes(&self) -> bool {
-        !self.handshakes.is_empty() && self.needs_claims()
+        !self.verifications.is_empty() || (!self.handshakes.is_empty() && self.needs_claims())
     }
 
     /// A handshake only adds to the waiting claims, so it is in vain while there are enough. Half
@@ -187,49 +202,72 @@ impl Admission {
         self.claims.len() < self.window.limit() || self.started_handshakes < self.admitted / 2
     }
 
-    fn has_room_for_handshake(&self, now: MonotonicTime) -> bool {
-        self.needs_claims()
-            && self.handshakes_in_turn < MAX_HANDSHAKES_PER_TURN
-            && now < self.handshake_deadline
+    fn has_room_for(&self, step: HandshakeStep, now: MonotonicTime) -> bool {
+        if step == HandshakeStep::Verify {
+            return self
+                .verifications_in_turn
+                .has_room(MAX_VERIFICATIONS_PER_TURN, now);
+        }
+        // While verifications wait, fewer handshakes start than end, but never none.
+        let limit = if self.verifications.is_empty() {
+            MAX_HANDSHAKES_PER_TURN
+        } else {
+            (self.verifications_in_turn.count / 2).clamp(1, MAX_HANDSHAKES_PER_TURN)
+        };
+        self.needs_claims() && self.handshakes_in_turn.has_room(limit, now)
     }
 
-    fn record_handshake(&mut self, now: MonotonicTime) {
-        if self.handshakes_in_turn == 0 {
-            self.handshake_deadline = now.plus_millis(HANDSHAKE_TIME_MS);
+    fn record(&mut self, step: HandshakeStep, now: MonotonicTime) {
+        match step {
+            HandshakeStep::Start => {
+                self.handshakes_in_turn.spend(now);
+                self.started_handshakes += 1;
+            }
+            HandshakeStep::Verify => self.verifications_in_turn.spend(now),
         }
-        self.handshakes_in_turn += 1;
-        self.started_handshakes += 1;
     }
 
-    pub(super) fn try_start_handshake(&mut self, now: MonotonicTime) -> bool {
-        let may_start = self.handshakes.is_empty() && self.has_room_for_handshake(now);
-        if may_start {
-            self.record_handshake(now);
+    const fn queue_of(&mut self, step: HandshakeStep) -> &mut WaitingQueue {
+        match step {
+            HandshakeStep::Start => &mut self.handshakes,
+            HandshakeStep::Verify => &mut self.verifications,
         }
-        may_start
+    }
+
+    pub(super) fn try_handshake(&mut self, step: HandshakeStep, now: MonotonicTime) -> bool {
+        let is_admitted = self.queue_of(step).is_empty() && self.has_room_for(step, now);
+        if is_admitted {
+            self.record(step, now);
+        }
+        is_admitted
     }
 
     /// Returns false if the queue is full.
     pub(super) fn queue_handshake(
         &mut self,
+        step: HandshakeStep,
         key: ConnectionKey,
         holder: u64,
         now: MonotonicTime,
     ) -> bool {
-        self.handshakes.push(key, holder, now)
+        self.queue_of(step).push(key, holder, now)
     }
 
+    /// Handshakes that have started go first.
     pub(super) fn next_handshake(
         &mut self,
         now: MonotonicTime,
         is_waiting: impl Fn(ConnectionKey) -> bool,
     ) -> Option<ConnectionKey> {
-        if !self.has_room_for_handshake(now) {
-            return None;
+        for step in [HandshakeStep::Verify, HandshakeStep::Start] {
+            if self.has_room_for(step, now)
+                && let Some(key) = self.queue_of(step).pop(now, &is_waiting)
+            {
+                self.record(step, now);
+                return Some(key);
+            }
         }
-        let key = self.handshakes.pop(now, is_waiting)?;
-        self.record_handshake(now);
-        Some(key)
+        None
     }
 
     /// Forgets closed connections, and returns those to refuse because their claims cannot start in
@@ -242,6 +280,7 @@ impl Admission {
         self.claims.retain(&is_waiting);
         let abandoned = queued - self.claims.len();
         self.handshakes.retain(&is_waiting);
+        self.verifications.retain(&is_waiting);
         let admitted = mem::take(&mut self.admitted);
         self.started_handshakes = 0;
         self.review_throttle(admitted, abandoned);
@@ -274,6 +313,24 @@ impl Admission {
     /// Whether another review is needed.
     pub(super) fn is_active(&self) -> bool {
         self.has_waiting() || !self.window.is_smallest() || self.throttle.is_some()
+    }
+}
+
+impl TurnBudget {
+    const UNUSED: Self = Self {
+        count: 0,
+        deadline: MonotonicTime::NEVER,
+    };
+
+    fn has_room(&self, limit: usize, now: MonotonicTime) -> bool {
+        self.count < limit && now < self.deadline
+    }
+
+    fn spend(&mut self, now: MonotonicTime) {
+        if self.count == 0 {
+            self.deadline = now.plus_millis(HANDSHAKE_TIME_MS);
+        }
+        self.count += 1;
     }
 }
 
@@ -374,6 +431,7 @@ impl Lane {
 
 #[cfg(test)]
 mod tests {
+    use super::HandshakeStep::{Start, Verify};
     use super::*;
 
     fn key(slot: u32) -> ConnectionKey {
@@ -457,22 +515,37 @@ mod tests {
     fn plain_connections_do_not_starve_handshakes() {
         let mut admission = with_waiting_claims(1_000);
         round(&mut admission, 900);
-        assert!(admission.try_start_handshake(at(0)));
+        assert!(admission.try_handshake(Start, at(0)));
     }
 
     #[test]
     fn slow_handshakes_end_the_turn_early() {
         let mut admission = with_waiting_claims(0);
-        let started = [0, 3, 6].map(|millis| admission.try_start_handshake(at(millis)));
+        let started = [0, 3, 6].map(|millis| admission.try_handshake(Start, at(millis)));
         assert_eq!(started, [true, true, false]);
     }
 
     #[test]
-    fn handshakes_wait_for_the_next_turn_and_for_room_among_the_claims() {
-        assert!(!with_waiting_claims(64).try_start_handshake(at(0)));
+    fn slow_verifications_end_the_turn_early_and_go_before_new_handshakes() {
         let mut admission = with_waiting_claims(0);
-        while admission.try_start_handshake(at(0)) {}
-        admission.queue_handshake(key(1), 0, at(0));
+        let verified = [0, 3, 6].map(|millis| admission.try_handshake(Verify, at(millis)));
+        assert_eq!(verified, [true, true, false]);
+        for slot in 0..5 {
+            admission.queue_handshake(Start, key(10 + slot), 0, at(6));
+            admission.queue_handshake(Verify, key(slot), 0, at(6));
+        }
+        admission.start_turn();
+        let served = [7, 9, 20, 20].map(|millis| admission.next_handshake(at(millis), |_| true));
+        assert_eq!(served, [Some(key(0)), Some(key(1)), Some(key(10)), None]);
+        assert!(with_waiting_claims(64).try_handshake(Verify, at(0)));
+    }
+
+    #[test]
+    fn handshakes_wait_for_the_next_turn_and_for_room_among_the_claims() {
+        assert!(!with_waiting_claims(64).try_handshake(Start, at(0)));
+        let mut admission = with_waiting_claims(0);
+        while admission.try_handshake(Start, at(0)) {}
+        admission.queue_handshake(Start, key(1), 0, at(0));
         assert_eq!(admission.next_handshake(at(0), |_| true), None);
         admission.start_turn();
         assert_eq!(admission.next_handshake(at(0), |_| true), Some(key(1)));

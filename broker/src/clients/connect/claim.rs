@@ -168,14 +168,12 @@ impl ClaimHandler<'_> {
             ));
         }
         let refuse = |detail| Err((ReasonCode::NotAuthorized, detail));
-        match authorization::certificate_state(shared, self.connections, key) {
-            CertificateState::Valid => {}
-            CertificateState::Revoked => return refuse("the certificate has been revoked"),
-            CertificateState::Doubtful => {
-                if !authorization::verify_certificate(shared, self.connections, key) {
-                    return refuse("the listener no longer trusts the certificate's CA");
-                }
-            }
+        let certificate = authorization::certificate_state(shared, self.connections, key);
+        if certificate == CertificateState::Revoked {
+            return refuse("the certificate has been revoked");
+        }
+        if !authorization::confirm_certificate(shared, self.connections, key) {
+            return refuse("the listener no longer trusts the certificate's CA");
         }
         if !authorization::is_authenticated(shared, &shared.policy.get(), identity) {
             return refuse("the credentials are no longer valid");
@@ -880,7 +878,7 @@ impl ClaimHandler<'_> {
         let addr = self.turn.addr(session);
         let entry = &mut self.sessions[session];
         delivery::set_connection(self.shared, addr, entry, Some(key));
-        authorization::update_expiry(self.shared, self.connections, entry);
+        authorization::init_expiry(self.shared, self.connections, entry, self.turn);
         self.sessions.arm_timer(session, self.turn);
         authorization::refresh(
             session,

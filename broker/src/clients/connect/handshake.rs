@@ -14,7 +14,7 @@ use data_encoding::BASE64;
 use quorate_auth::scram::{self, Step};
 use quorate_auth::{Certificate, Login, Progress, Refusal, Tenancy, Verdict};
 use quorate_conf::CertificateName;
-use quorate_listener::{ClientNames, Layers};
+use quorate_listener::ClientNames;
 use quorate_model::access::{Policy, UserName};
 use quorate_model::ids::TenantId;
 use quorate_model::session::client_id::ClientId;
@@ -691,8 +691,7 @@ impl HandshakeHandler<'_> {
 }
 
 /// What the connection's listener and certificate say about its tenant. `identity` remembers the
-/// certificate's CAs, because finding them again would verify signatures, and their tenant, which
-/// is to see a refusal.
+/// certificate's CAs, which can change hands, and their tenant, which is to see a refusal.
 fn tenancy(
     shared: &Shared,
     connection: &Connection,
@@ -709,9 +708,8 @@ fn tenancy(
     };
     let mut authorities = Vec::new();
     if policy.tenants().are_in_use() {
-        let chain = connection.layers().and_then(Layers::peer_certificates);
-        let verified = tls.authorities_of(names, chain);
-        authorities = verified.ok_or(Refusal::StaleCertificate)?;
+        let verified = tls.authorities_of(names);
+        authorities = verified.ok_or(Refusal::StaleCertificate)?.to_vec();
     }
     if bound.is_none()
         && let Some(owner) = policy.tenants().find_by_path(&authorities)

@@ -8,7 +8,9 @@ use quorate_mqtt::reason::ReasonCode;
 use super::admission::{Admission, REVIEW_INTERVAL_MS};
 use super::refusal::Applicant;
 use crate::shared::Shared;
-use crate::state::connection::{Connection, Connections, LoginBudget, PauseReason, Phase};
+use crate::state::connection::{
+    Connection, Connections, HandshakeStep, LoginBudget, PauseReason, Phase,
+};
 use crate::state::session::Sessions;
 use crate::state::turn::{Timer, Turn};
 use crate::telemetry::refusals::{Refusal, RefusalCause};
@@ -43,14 +45,14 @@ pub(crate) struct AdmissionHandler<'a> {
 }
 
 impl AdmissionHandler<'_> {
-    /// Returns whether a connection that has sent its first bytes may start its TLS handshake now.
-    pub(crate) fn admit_handshake(&mut self, key: ConnectionKey) -> bool {
+    /// Returns whether a connection that has input may take a step of its TLS handshake now.
+    pub(crate) fn admit_handshake(&mut self, key: ConnectionKey, step: HandshakeStep) -> bool {
         let admission = &mut self.waiting.admission;
-        if admission.try_start_handshake(self.shared.clock.now()) {
+        if admission.try_handshake(step, self.shared.clock.now()) {
             return true;
         }
         let holder = self.connections.get(key).map_or(0, Connection::holder);
-        if admission.queue_handshake(key, holder, self.turn.now()) {
+        if admission.queue_handshake(step, key, holder, self.turn.now()) {
             self.start_waiting(key);
         } else {
             let cause = RefusalCause::of(ReasonCode::ServerBusy);
@@ -126,7 +128,7 @@ impl AdmissionHandler<'_> {
             .next_claim(self.turn.now(), is_waiting)
     }
 
-    /// The next connection that may start its handshake. The caller must end its pause.
+    /// The next connection that may take a step of its handshake. The caller must end its pause.
     pub(crate) fn next_handshake(&mut self) -> Option<ConnectionKey> {
         if !self.waiting.admission.has_due_handshakes() {
             return None;

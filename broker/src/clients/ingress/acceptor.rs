@@ -11,7 +11,7 @@ use std::num::NonZeroU32;
 use std::sync::atomic::Ordering;
 
 use mio::net::TcpStream;
-use quorate_listener::{ReloadableTls, Socket, TokenBucket, login_reserve};
+use quorate_listener::{Socket, TokenBucket, login_reserve};
 use quorate_mqtt::time::MonotonicTime;
 use socket2::SockRef;
 
@@ -296,8 +296,6 @@ impl AcceptHandler<'_> {
     ) -> bool {
         let shared = self.shared;
         let listener = &shared.listeners[index];
-        // Read first, so that a removal from now on leaves the client's certificate doubtful.
-        let ca_removals = listener.tls().map_or(0, ReloadableTls::ca_removals);
         let layers = match listener.layers_builder(self.turn.now()).build() {
             Ok(layers) => layers,
             Err(error) => {
@@ -315,7 +313,7 @@ impl AcceptHandler<'_> {
         let needs_tls_handshake = listener.needs_tls_handshake();
         connection.needs_handshake = needs_tls_handshake;
         if needs_tls_handshake {
-            connection.ca_removals.set(ca_removals);
+            connection.requests_certificate = listener.verifies_clients();
         }
         // Handshakes are CPU-intensive, so spread them over the reactors. Other connections are
         // cheap to keep here until the client ID in their CONNECT determines their reactor.

@@ -88,9 +88,11 @@ pub(crate) struct Connection {
     is_close_held: bool,
     /// The connection uses TLS, and has not asked to start its handshake yet.
     pub(crate) needs_handshake: bool,
+    /// Its TLS handshake asks for the client's certificate.
+    pub(crate) requests_certificate: bool,
     is_authenticated: bool,
-    /// The listener's count of CA removals before the client's certificate was last verified. It
-    /// starts at 0 for QUIC, whose handshake may have used an earlier configuration.
+    /// The listener's count of CA removals before the client's certificate was last found to be
+    /// trusted. The claim sets it first.
     pub(crate) ca_removals: Cell<u16>,
     /// If PostgreSQL has admitted the client, has its rows looked up again.
     _watch: Option<Box<Watch>>,
@@ -112,7 +114,7 @@ pub(crate) enum PauseReason {
     LinkBusy,
     /// The next packet is a PUBLISH, and the client's tenant has used up its rate.
     TenantRate,
-    /// The connection waits to start its TLS handshake or its claim.
+    /// The connection waits for a step of its TLS handshake, or to start its claim.
     AwaitingAdmission,
     /// The client waits for its turn at a congested queue, or for the next slice of a large
     /// SUBSCRIBE or UNSUBSCRIBE.
@@ -125,6 +127,14 @@ pub(crate) enum PauseReason {
     Stalled,
     /// The client has gone in a mass disconnect, and the connection waits for its turn to end.
     HungUp,
+}
+
+/// A costly read of a connection that uses TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HandshakeStep {
+    Start,
+    /// Any later read of the handshake can bring a chain to verify.
+    Verify,
 }
 
 /// The lifecycle phase of a connection.
@@ -195,6 +205,7 @@ impl Connection {
             has_failed: false,
             is_close_held: false,
             needs_handshake: false,
+            requests_certificate: false,
             is_authenticated: false,
             ca_removals: Cell::new(0),
             _watch: None,
@@ -336,6 +347,14 @@ impl Connection {
             && (1..=MAX_CLOSE_BYTES).contains(&self.socket.unread_bytes())
     }
 
+    /// Whether a read can make the TLS layer verify a chain.
+    #[inline]
+    fn awaits_certificate(&self) -> bool {
+        self.requests_certificate
+            && !self.is_closing()
+            && self.layers().is_some_and(Layers::awaits_tls_handshake)
+    }
+
     pub(crate) fn awaits_admission(&self) -> bool {
         self.pause == Some(PauseReason::AwaitingAdmission)
     }
@@ -347,8 +366,9 @@ impl Connection {
             return false;
         }
         if self.awaits_admission() {
-            // Before its handshake, a client cannot have sent a packet.
-            let awaits_handshake = !matches!(self.phase, Phase::Claiming(_));
+            // Packets can follow the client's certificate, but not its ClientHello.
+            let has_begun = self.layers().is_some_and(Layers::is_mid_tls_handshake);
+            let awaits_handshake = !has_begun && !matches!(self.phase, Phase::Claiming(_));
             return awaits_handshake || self.is_at_eof();
         }
         matches!(self.phase, Phase::Authenticating(_)) && self.is_at_eof()

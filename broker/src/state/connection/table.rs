@@ -35,9 +35,9 @@ use super::fair_share::{Due, Principals, Waiters, share_turn};
 use super::partial_packets::{PRE_CONNECT_LIMIT_BYTES, PartialPacketBudget};
 use super::sequencer::{PacketQueueBudget, Sequencer};
 use super::{
-    Authenticating, Barriers, Capacity, Connection, ConnectionOutbox, Occupancy, OutputPool,
-    PartialPacketTotals, PauseReason, PendingConnect, Phase, Pool, QueuedPacket, Resource,
-    starts_with_ack,
+    Authenticating, Barriers, Capacity, Connection, ConnectionOutbox, HandshakeStep, Occupancy,
+    OutputPool, PartialPacketTotals, PauseReason, PendingConnect, Phase, Pool, QueuedPacket,
+    Resource, starts_with_ack,
 };
 use crate::config::BrokerConfig;
 use crate::state::listeners::Listeners;
@@ -667,13 +667,20 @@ impl Connections {
         event.is_readable() || event.is_read_closed() || event.is_error()
     }
 
-    /// Returns true once for a connection that uses TLS, when it is about to be read for the first
-    /// time.
+    /// The step of a TLS handshake for which the next read must be admitted, if any. Returns
+    /// `Start` only once.
     #[inline]
-    pub(crate) fn take_needs_handshake(&mut self, key: ConnectionKey) -> bool {
-        let connection = lookup(&mut self.slots, key);
-        let readable = connection.filter(|connection| !connection.is_paused());
-        readable.is_some_and(|connection| mem::take(&mut connection.needs_handshake))
+    pub(crate) fn take_handshake_step(&mut self, key: ConnectionKey) -> Option<HandshakeStep> {
+        let connection = lookup(&mut self.slots, key)?;
+        if connection.is_paused() {
+            None
+        } else if mem::take(&mut connection.needs_handshake) {
+            Some(HandshakeStep::Start)
+        } else if connection.awaits_certificate() {
+            Some(HandshakeStep::Verify)
+        } else {
+            None
+        }
     }
 
     pub(crate) fn schedule_read(&mut self, key: ConnectionKey) {
@@ -844,6 +851,9 @@ impl Connections {
                 if !had_certificate && let Some(names) = layers.client_names() {
                     let peer = connection.peer;
                     tracing::debug!(%peer, ?names, "client presented a certificate");
+                    if let Some(tls) = self.listeners[usize::from(connection.listener)].tls() {
+                        layers.record_client_path(tls);
+                    }
                 }
                 // A layer may have data of its own to send, such as a TLS handshake message.
                 if layers.wants_write() && !mem::replace(&mut connection.is_dirty, true) {

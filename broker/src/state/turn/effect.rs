@@ -65,6 +65,8 @@ pub(crate) enum Effect {
     ResumeTakeovers(ClientId),
     /// The session's permissions have changed: check its subscriptions and its queue.
     ReviewSubscriptions(SessionHandle),
+    /// A client has logged in whose handshake preceded a change of its listener's CAs.
+    SweepCertificates,
     /// One destination of a publish is settled. If it was a peer that went down, the publish now
     /// waits for the `fallback_peers` that got its messages instead.
     ConfirmPublish {
