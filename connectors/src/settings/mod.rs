@@ -47,6 +47,11 @@ pub(crate) const TLS_KEY: OptionSpec = OptionSpec::new(
 )
 .input(Input::File)
 .secret();
+pub(crate) const ALLOW_V1_CERTIFICATES: OptionSpec = OptionSpec::new(
+    "allow_v1_certificates",
+    "Accept a server certificate of X.509 version 1, if the given CA has signed it directly",
+)
+.switch("false");
 pub(crate) const TIMEOUT: OptionSpec = OptionSpec::new(
     "timeout",
     "How long the server may leave a request unanswered",
@@ -541,7 +546,15 @@ impl Settings {
         if self.url.scheme != secure_scheme {
             return Ok(None);
         }
-        Ok(Some(Arc::new(self.tls_options()?.client_config()?)))
+        let options = self.tls_options()?;
+        let config = if !self.is_on(ALLOW_V1_CERTIFICATES)? {
+            options.client_config()?
+        } else if self.get(TLS_CA).is_some() {
+            options.client_config_with_v1(TLS_CA.name)?
+        } else {
+            return Err(ALLOW_V1_CERTIFICATES.invalid("it needs `tls_ca`"));
+        };
+        Ok(Some(Arc::new(config)))
     }
 
     pub(crate) fn only_host(&self) -> Result<&Authority, InvalidSetting> {

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `tls` | [`TlsOptions`], and the [`provider`] behind every TLS and QUIC connection. |
 //! | `chain` | [`check_chain_limits`], which precedes every verification of a peer's certificate. |
+//! | [`x509_v1`] | Verifies certificates of X.509 version 1, for bridges and the broker's listeners. |
 //! | `proxy` | [`Proxies`]: which forward proxy, if any, leads to a server. |
 //! | `resolver` | [`Resolver`]: name lookups, apart from other blocking work. |
 //! | `reach` | [`Reach`]: the addresses that a client may connect to. |
@@ -23,6 +24,7 @@ mod resolver;
 #[cfg(test)]
 mod tests;
 mod tls;
+pub mod x509_v1;
 
 pub use self::chain::check_chain_limits;
 pub use self::client::{Body, HttpClient, HttpFuture};

@@ -15,6 +15,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
 use crate::chain::check_chain_limits;
+use crate::x509_v1::V1Certificate;
 
 static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
@@ -94,6 +95,20 @@ impl<'a> TlsOptions<'a> {
 
     /// Reads the files on every call.
     pub fn client_config(&self) -> Result<ClientConfig, TlsError> {
+        self.build_config(None)
+    }
+
+    /// Like [`Self::client_config`], but the server may have a certificate of X.509 version 1.
+    /// That states no purpose, so one that the CA has issued to a client passes too, if it names
+    /// the server. `ca_setting` tells the reader of an error where the trusted CAs come from.
+    pub fn client_config_with_v1(
+        &self,
+        ca_setting: &'static str,
+    ) -> Result<ClientConfig, TlsError> {
+        self.build_config(Some(ca_setting))
+    }
+
+    fn build_config(&self, v1_ca_setting: Option<&'static str>) -> Result<ClientConfig, TlsError> {
         let Ok(builder) =
             ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()
         else {
@@ -105,7 +120,11 @@ impl<'a> TlsOptions<'a> {
             Trust::AnyCertificate => None,
         };
         let algorithms = provider().signature_verification_algorithms;
-        let verifier = Arc::new(ServerVerifier { roots, algorithms });
+        let verifier = Arc::new(ServerVerifier {
+            roots,
+            algorithms,
+            v1_ca_setting,
+        });
         let builder = builder
             .dangerous()
             .with_custom_certificate_verifier(verifier);
@@ -193,6 +212,15 @@ struct ServerVerifier {
     /// `None` accepts any certificate.
     roots: Option<Arc<RootCertStore>>,
     algorithms: WebPkiSupportedAlgorithms,
+    /// The setting that holds `roots`, if certificates of version 1 are accepted.
+    v1_ca_setting: Option<&'static str>,
+}
+
+impl ServerVerifier {
+    /// `None` unless the certificate has version 1, and that is accepted.
+    fn parse_v1<'a>(&self, der: &'a [u8]) -> Option<V1Certificate<'a>> {
+        self.v1_ca_setting.and_then(|_| V1Certificate::parse(der))
+    }
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -204,10 +232,18 @@ impl ServerCertVerifier for ServerVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if let Some(roots) = &self.roots {
-            check_chain_limits(end_entity, intermediates)?;
+        let Some(roots) = &self.roots else {
+            return Ok(ServerCertVerified::assertion());
+        };
+        check_chain_limits(end_entity, intermediates)?;
+        let algorithms = self.algorithms.all;
+        if let Some(ca_setting) = self.v1_ca_setting
+            && let Some(certificate) = V1Certificate::parse(end_entity)
+        {
+            certificate.verify(roots, ca_setting, algorithms, now)?;
+            certificate.verify_name(name)?;
+        } else {
             let parsed = ParsedCertificate::try_from(end_entity)?;
-            let algorithms = self.algorithms.all;
             verify_server_cert_signed_by_trust_anchor(
                 &parsed,
                 roots,
@@ -226,7 +262,10 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        match self.parse_v1(certificate) {
+            Some(v1) => v1.verify_tls12_signature(message, signature, &self.algorithms),
+            None => verify_tls12_signature(message, certificate, signature, &self.algorithms),
+        }
     }
 
     fn verify_tls13_signature(
@@ -235,7 +274,10 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        match self.parse_v1(certificate) {
+            Some(v1) => v1.verify_tls13_signature(message, signature, &self.algorithms),
+            None => verify_tls13_signature(message, certificate, signature, &self.algorithms),
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

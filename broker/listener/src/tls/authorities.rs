@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::Timestamp;
+use quorate_outbound::x509_v1::{V1Certificate, has_signed};
 use ring::digest::{SHA256, digest};
 use rustls::RootCertStore;
 use rustls::crypto::WebPkiSupportedAlgorithms;
@@ -17,9 +18,8 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 
 use super::client_names::{ClientPath, intermediate_expiry};
-use super::error::{TooManySignatures, path_error};
+use super::error::{ChainRefusal, path_error};
 use super::signatures::{SignatureBudget, SignatureCache, hash_parts};
-use super::x509_v1::{V1Certificate, has_signed};
 
 /// The different signatures that one verification may check. Three generations of a root with one
 /// name, which are sent with all their cross-certificates, can take 30.
@@ -111,7 +111,7 @@ impl Authorities {
             // The CAs that the client has sent are not looked at, so it cannot add to the work.
             let budget = SignatureBudget::new(&self.signatures, usize::MAX);
             let issuer = budget.run(self.algorithms.all, |algorithms| {
-                certificate.verify(&self.roots, algorithms, now)
+                certificate.verify(&self.roots, "client_ca", algorithms, now)
             });
             return Ok(self.complete_path(Vec::new(), issuer?));
         }
@@ -129,7 +129,7 @@ impl Authorities {
             )
         });
         if verified.is_err() && budget.is_exceeded() {
-            return Err(TooManySignatures.into());
+            return Err(ChainRefusal::TooManySignatures.into());
         }
         let verified = verified.map_err(path_error)?;
         let mut cas = Vec::new();

@@ -2,6 +2,7 @@
 
 use quorate_conf::CertificateName;
 use quorate_model::ids::Timestamp;
+use quorate_outbound::x509_v1::V1Certificate;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use webpki::EndEntityCert;
 use x509_parser::asn1_rs::{FromDer, SetOf};
@@ -12,7 +13,6 @@ use x509_parser::x509::AttributeTypeAndValue;
 
 use super::expiry::timestamp;
 use super::revocation::CertificateId;
-use super::x509_v1::V1Certificate;
 
 /// The names in a client certificate that was verified against a CA the operator trusts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

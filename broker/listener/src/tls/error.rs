@@ -57,30 +57,15 @@ pub enum CrlError {
 }
 
 #[derive(Debug, Error)]
-pub(super) enum V1Refusal {
+pub(super) enum ChainRefusal {
     #[error("it has X.509 version 1; set the listener's allow_v1_certificates to accept that")]
     Version1NotAllowed,
-    #[error("it has X.509 version 1, so its issuer itself must be in client_ca")]
-    UnknownIssuer,
-    #[error("it has X.509 version 1, so its issuer must not have name constraints")]
-    ConstrainedIssuer,
-    #[error("its signature is not that of its issuer in client_ca, or is as weak as SHA-1")]
-    BadSignature,
+    #[error("its CAs take too many signatures to check; send only those that it needs")]
+    TooManySignatures,
 }
 
-impl From<V1Refusal> for rustls::Error {
-    fn from(refusal: V1Refusal) -> Self {
-        let cause = rustls::OtherError(Arc::new(refusal));
-        Self::InvalidCertificate(rustls::CertificateError::Other(cause))
-    }
-}
-
-#[derive(Debug, Error)]
-#[error("its CAs take too many signatures to check; send only those that it needs")]
-pub(super) struct TooManySignatures;
-
-impl From<TooManySignatures> for rustls::Error {
-    fn from(refusal: TooManySignatures) -> Self {
+impl From<ChainRefusal> for rustls::Error {
+    fn from(refusal: ChainRefusal) -> Self {
         let cause = rustls::OtherError(Arc::new(refusal));
         Self::InvalidCertificate(rustls::CertificateError::Other(cause))
     }

@@ -3,9 +3,8 @@
 //! `load` turns a listener's settings into a rustls configuration, `reloadable` replaces it at run
 //! time, and `client_names` extracts the names from a client's certificate. `verifier` refuses the
 //! certificates in `revocation`'s index, and `expiry` says when a file must be replaced.
-//! `client_hello` adapts the configuration to a small TLS stack, and `x509_v1` verifies the
-//! certificates of version 1. `authorities` finds a client's path to a trusted CA, within the
-//! budget of `signatures`.
+//! `client_hello` adapts the configuration to a small TLS stack. `authorities` finds a client's
+//! path to a trusted CA, within the budget of `signatures`.
 
 mod authorities;
 mod client_hello;
@@ -17,7 +16,6 @@ mod reloadable;
 mod revocation;
 mod signatures;
 mod verifier;
-mod x509_v1;
 
 pub use authorities::authority_key_hashes;
 pub(crate) use client_hello::{ClientHello, HelloProgress};
@@ -29,3 +27,5 @@ pub use reloadable::ReloadableTls;
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod x509_v1_tests;

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_outbound::x509_v1::{V1Certificate, name_content};
 use ring::digest::{SHA256, digest};
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
 use webpki::EndEntityCert;
@@ -15,7 +16,6 @@ use x509_parser::x509::X509Name;
 
 use super::error::CrlError;
 use super::expiry::Expiry;
-use super::x509_v1::{V1Certificate, name_content};
 
 /// Hashes of a certificate's issuer and serial number, which identify it (RFC 5280, 4.1.2.2). A
 /// collision can only revoke too much; with 10^5 entries and 10^8 clients, its chance is 10^-6.

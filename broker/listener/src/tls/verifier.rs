@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use quorate_outbound::check_chain_limits;
+use quorate_outbound::x509_v1::{V1Certificate, predates_v3};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::authorities::Authorities;
-use super::error::V1Refusal;
+use super::error::ChainRefusal;
 use super::revocation::{CertificateId, Revocations};
-use super::x509_v1::{V1Certificate, predates_v3};
 
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
@@ -42,7 +42,7 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         if !self.allows_v1 && predates_v3(end_entity) {
-            return Err(V1Refusal::Version1NotAllowed.into());
+            return Err(ChainRefusal::Version1NotAllowed.into());
         }
         check_chain_limits(end_entity, intermediates)?;
         self.authorities.verify(end_entity, intermediates, now)?;

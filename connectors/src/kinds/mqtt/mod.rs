@@ -28,7 +28,9 @@ use self::source::open_source;
 use crate::contract::{Kind, Open};
 use crate::loop_guard::{BRIDGE_USERS, History, LOOP_GUARD, LoopGuard, derived_client_id};
 use crate::message_id::ORIGIN;
-use crate::settings::{InvalidSetting, OptionSpec, PASSWORD, Settings, USERNAME};
+use crate::settings::{
+    ALLOW_V1_CERTIFICATES, InvalidSetting, OptionSpec, PASSWORD, Settings, USERNAME,
+};
 
 const LOCAL_PREFIX: OptionSpec = OptionSpec::new(
     "local_prefix",
@@ -81,6 +83,7 @@ pub(super) const SINK: Kind = Kind {
         BODY,
         CLIENT_ID,
         PROTOCOL,
+        ALLOW_V1_CERTIFICATES,
         RETAIN,
         MAX_INFLIGHT,
         PIPELINE,
@@ -96,6 +99,7 @@ pub(super) const SOURCE: Kind = Kind {
         REMOTE_PREFIX,
         CLIENT_ID,
         PROTOCOL,
+        ALLOW_V1_CERTIFICATES,
         RETAIN,
         SESSION_EXPIRY,
         LOOP_GUARD,

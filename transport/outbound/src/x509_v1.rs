@@ -1,26 +1,47 @@
-//! Verifies client certificates of X.509 version 1, which webpki does not parse.
+//! Verifies certificates of X.509 version 1, which webpki does not parse.
 //!
 //! Such a certificate has no extensions, so it cannot say whether it may sign others. It is
-//! therefore accepted only as a client's own, and only if a trusted CA has signed it directly.
+//! therefore accepted only as a peer's own, and only if a trusted CA has signed it directly.
+
+use std::net::IpAddr;
+use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
-use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore};
+use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, RootCertStore};
 use rustls_pki_types::{
-    CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, TrustAnchor, UnixTime,
+    CertificateDer, ServerName, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer,
+    TrustAnchor, UnixTime,
 };
 use webpki::{EndEntityCert, RawPublicKeyEntity};
 use x509_parser::asn1_rs::{Any, FromDer, ParseResult};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::x509::{X509Name, X509Version};
 
-use super::error::V1Refusal;
+/// The values name the setting that holds the trusted CAs.
+#[derive(Debug, thiserror::Error)]
+enum V1Refusal {
+    #[error("it has X.509 version 1, so its issuer itself must be in {0}")]
+    UnknownIssuer(&'static str),
+    #[error("it has X.509 version 1, so its issuer must not have name constraints")]
+    ConstrainedIssuer,
+    #[error("its signature is not that of its issuer in {0}, or is as weak as SHA-1")]
+    BadSignature(&'static str),
+    #[error("it has X.509 version 1, so its only common name must be the host in the URL")]
+    WrongName,
+}
 
-pub(super) struct V1Certificate<'a>(X509Certificate<'a>);
+impl From<V1Refusal> for Error {
+    fn from(refusal: V1Refusal) -> Self {
+        CertificateError::Other(OtherError(Arc::new(refusal))).into()
+    }
+}
+
+pub struct V1Certificate<'a>(X509Certificate<'a>);
 
 impl<'a> V1Certificate<'a> {
     /// Returns `None` for anything else, which is left to webpki.
-    pub(super) fn parse(der: &'a [u8]) -> Option<Self> {
+    pub fn parse(der: &'a [u8]) -> Option<Self> {
         if !predates_v3(der) {
             return None;
         }
@@ -29,15 +50,15 @@ impl<'a> V1Certificate<'a> {
         (is_v1 && rest.is_empty()).then_some(Self(certificate))
     }
 
-    pub(super) fn issuer(&self) -> &[u8] {
+    pub fn issuer(&self) -> &[u8] {
         name_content(self.0.issuer())
     }
 
-    pub(super) fn subject(&self) -> &[u8] {
+    pub fn subject(&self) -> &[u8] {
         name_content(self.0.subject())
     }
 
-    pub(super) fn serial(&self) -> &[u8] {
+    pub fn serial(&self) -> &[u8] {
         self.0.raw_serial()
     }
 
@@ -46,10 +67,11 @@ impl<'a> V1Certificate<'a> {
     }
 
     /// Checks the validity period and the issuer's signature, but not revocation. Returns the
-    /// issuer.
-    pub(super) fn verify<'c>(
+    /// issuer. An error names `ca_setting` as the source of `cas`.
+    pub fn verify<'c>(
         &self,
         cas: &'c RootCertStore,
+        ca_setting: &'static str,
         algorithms: &[&dyn SignatureVerificationAlgorithm],
         now: UnixTime,
     ) -> Result<&'c TrustAnchor<'static>, Error> {
@@ -64,12 +86,12 @@ impl<'a> V1Certificate<'a> {
         let issuer = self.issuer();
         let message: &[u8] = self.0.tbs_certificate.as_ref();
         let signature: &[u8] = &self.0.signature_value.data;
-        let mut refusal = V1Refusal::UnknownIssuer;
+        let mut refusal = V1Refusal::UnknownIssuer(ca_setting);
         // A CA that has changed its key has several certificates with one name.
         for ca in cas.roots.iter().filter(|ca| *ca.subject == *issuer) {
             let key = webpki::spki_for_anchor(ca);
             if !has_signed(&key, algorithms, message, signature) {
-                refusal = V1Refusal::BadSignature;
+                refusal = V1Refusal::BadSignature(ca_setting);
             } else if ca.name_constraints.is_some() {
                 refusal = V1Refusal::ConstrainedIssuer;
             } else {
@@ -79,8 +101,26 @@ impl<'a> V1Certificate<'a> {
         Err(refusal.into())
     }
 
-    /// Checks the client's proof that it has the certificate's private key.
-    pub(super) fn verify_tls12_signature(
+    /// Without alternative names, the common name identifies a server. It cannot be a wildcard.
+    pub(crate) fn verify_name(&self, server: &ServerName<'_>) -> Result<(), Error> {
+        let mut names = self.0.subject().iter_common_name();
+        let first = names.next().and_then(|name| name.as_str().ok());
+        let is_match = match (first, server) {
+            (Some(name), ServerName::DnsName(host)) => name.eq_ignore_ascii_case(host.as_ref()),
+            (Some(name), ServerName::IpAddress(address)) => {
+                name.parse::<IpAddr>() == Ok(IpAddr::from(*address))
+            }
+            _ => false,
+        };
+        if is_match && names.next().is_none() {
+            Ok(())
+        } else {
+            Err(V1Refusal::WrongName.into())
+        }
+    }
+
+    /// Checks the peer's proof that it has the certificate's private key.
+    pub fn verify_tls12_signature(
         &self,
         message: &[u8],
         signed: &DigitallySignedStruct,
@@ -97,7 +137,7 @@ impl<'a> V1Certificate<'a> {
         Err(CertificateError::BadSignature.into())
     }
 
-    pub(super) fn verify_tls13_signature(
+    pub fn verify_tls13_signature(
         &self,
         message: &[u8],
         signed: &DigitallySignedStruct,
@@ -108,7 +148,7 @@ impl<'a> V1Certificate<'a> {
 }
 
 /// Asks only webpki, so that a listener without version 1 shows no other parser unverified input.
-pub(super) fn predates_v3(der: &[u8]) -> bool {
+pub fn predates_v3(der: &[u8]) -> bool {
     let der = CertificateDer::from(der);
     matches!(
         EndEntityCert::try_from(&der),
@@ -117,7 +157,7 @@ pub(super) fn predates_v3(der: &[u8]) -> bool {
 }
 
 /// Tries those of `algorithms` that are for this type of key.
-pub(super) fn has_signed(
+pub fn has_signed(
     key: &SubjectPublicKeyInfoDer<'_>,
     algorithms: &[&dyn SignatureVerificationAlgorithm],
     message: &[u8],
@@ -131,12 +171,8 @@ pub(super) fn has_signed(
 }
 
 /// A name without its outer SEQUENCE, which is how webpki returns names.
-pub(super) fn name_content<'a>(name: &'a X509Name<'_>) -> &'a [u8] {
+pub fn name_content<'a>(name: &'a X509Name<'_>) -> &'a [u8] {
     let raw = name.as_raw();
     let parsed: ParseResult<'_, Any<'_>> = Any::from_der(raw);
     parsed.map_or(raw, |(_, sequence)| sequence.data)
 }
-
-#[cfg(test)]
-#[path = "x509_v1_tests.rs"]
-mod tests;
