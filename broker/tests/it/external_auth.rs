@@ -603,14 +603,20 @@ fn flood_of_wrong_passwords_does_not_delay_other_addresses() {
 /// Both kinds of backend share this code.
 #[test]
 fn slow_lookups_of_one_address_leave_requests_to_the_others() {
+    for max_requests in [2, 8] {
+        check_slow_lookups_of_one_address(max_requests);
+    }
+}
+
+fn check_slow_lookups_of_one_address(max_requests: u16) {
     let backend = ManualBackend::start();
     let broker = TestBroker::with_config(|config| {
         config.auth_http.url = Some(backend.url.clone());
         config.auth_http.timeout = LONG_TIMEOUT;
-        config.auth_http.max_requests = 8;
+        config.auth_http.max_requests = max_requests;
     });
     let _flood = [(); 20].map(|()| send_from_second_address(&broker, "slow"));
-    let mut held = Vec::from_iter((0..7).map(|_| backend.next_request()));
+    let mut held = Vec::from_iter((1..max_requests).map(|_| backend.next_request()));
     wait_until(|| pending_logins(&broker) == 20);
 
     let mut valid = broker.send_connect(&guest("valid", "correct"));
