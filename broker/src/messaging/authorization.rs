@@ -128,8 +128,8 @@ pub(crate) fn certificate_state(
     }
 }
 
-/// Whether the listener still trusts the CA that the client's handshake has relied on. This
-/// verifies no signature.
+/// Whether the chain that the client's handshake has verified is unexpired, and the listener still
+/// trusts its CA. This verifies no signature.
 pub(crate) fn confirm_certificate(
     shared: &Shared,
     connections: &Connections,

@@ -96,7 +96,7 @@ impl Authorities {
     }
 
     /// Whether these have the CA at which `path` ends.
-    pub(super) fn uphold(&self, path: &ClientPath) -> bool {
+    pub(super) fn has_anchor_of(&self, path: &ClientPath) -> bool {
         self.anchors.contains(&path.anchor)
     }
 

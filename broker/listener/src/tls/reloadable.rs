@@ -116,11 +116,14 @@ impl ReloadableTls {
     }
 
     /// The key hashes of the CAs above the certificate of a client, from the root down. `None` if
-    /// the path of its handshake does not end at a CA in force. This verifies no signature.
+    /// its chain has expired since the handshake, or if the path found then does not end at a CA in
+    /// force. This verifies no signature.
     pub fn authorities_of<'a>(&self, client: &'a ClientNames) -> Option<&'a [[u8; 32]]> {
         let path = client.path.as_ref()?;
-        let is_upheld = self.authorities.lock().uphold(path);
-        is_upheld.then_some(&*path.key_hashes)
+        let now = Timestamp::new(self.now()?.as_secs().saturating_mul(1_000));
+        let has_expired = client.chain_expires.is_some_and(|expires| expires <= now);
+        let is_trusted = !has_expired && self.authorities.lock().has_anchor_of(path);
+        is_trusted.then_some(&*path.key_hashes)
     }
 
     /// Whether the client has any path to the CAs in force. `chain` is what it has sent over TCP.

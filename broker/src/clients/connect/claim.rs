@@ -173,7 +173,7 @@ impl ClaimHandler<'_> {
             return refuse("the certificate has been revoked");
         }
         if !authorization::confirm_certificate(shared, self.connections, key) {
-            return refuse("the listener no longer trusts the certificate's CA");
+            return refuse("the certificate has expired, or the listener no longer trusts its CA");
         }
         if !authorization::is_authenticated(shared, &shared.policy.get(), identity) {
             return refuse("the credentials are no longer valid");

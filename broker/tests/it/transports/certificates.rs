@@ -611,6 +611,28 @@ fn certificate_expires_by_the_clock_of_the_cluster() {
 }
 
 #[test]
+fn chain_that_expires_between_handshake_and_login_is_refused() {
+    let ca = TestCa::generate();
+    let listener = stream_listener(Some(requiring_certificates(&ca)), Some(websocket_config()));
+    let broker = TestBroker::with_listeners(vec![listener]);
+    let wss = broker.broker().addresses()[0];
+    let now = SystemTime::now();
+    broker.control_plane.stop_time_of_day(now);
+    let hour = Duration::from_secs(3_600);
+    let identity = ca.issue_through_intermediate("a", now + hour);
+    let over_websocket = Connector {
+        has_websocket: true,
+        ..tls_connector(ca.client_config_with(&[&TLS13], Some(identity), &[]))
+    };
+    // The WebSocket upgrade shows that the broker has completed the TLS handshake.
+    let mut client = Client::from_stream(over_websocket.open(wss), Version::V5);
+
+    broker.control_plane.stop_time_of_day(now + 2 * hour);
+    let code = client.try_connect(&Connect::new(Version::V5, "late"));
+    assert_eq!(code, ReasonCode::NotAuthorized.byte());
+}
+
+#[test]
 fn invalid_file_of_one_listener_does_not_delay_the_revocations_of_another() {
     let other_ca = TestCa::generate();
     let ca = TestCa::generate();
