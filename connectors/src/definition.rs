@@ -14,8 +14,8 @@ use crate::kinds::{REPUBLISH_URL, find_kind};
 use crate::message::{parse_rule, rule_filters};
 use crate::schemas::compile;
 use crate::settings::{
-    BATCH_DELAY, Context, InvalidSetting, MAX_BACKOFF, OptionSpec, PASSWORD, QUERY, SKIP_REJECTED,
-    SPARKPLUG_SEQ, Settings, TIMEOUT, USERNAME, Url,
+    ALLOW_V1_CERTIFICATES, BATCH_DELAY, Context, InvalidSetting, MAX_BACKOFF, OptionSpec, PASSWORD,
+    QUERY, SKIP_REJECTED, SPARKPLUG_SEQ, Settings, TIMEOUT, USERNAME, Url,
 };
 use crate::sparkplug::add_node_filters;
 
@@ -95,6 +95,8 @@ pub fn check_version(draft: &ObjectSpec, cluster_version: u16) -> Result<(), Inv
         "`format`"
     } else if connector.options.get(SPARKPLUG_SEQ.name).is_some() {
         "`sparkplug_seq`"
+    } else if connector.options.get(ALLOW_V1_CERTIFICATES.name).is_some() {
+        "`allow_v1_certificates`"
     } else {
         return Ok(());
     };
@@ -250,6 +252,13 @@ mod tests {
         let mut spec = ObjectSpec::new(ObjectKind::Sink, vec![TopicFilter::new("t").unwrap()]);
         set_url(spec.connector_mut().unwrap(), ObjectKind::Sink, url)?;
         Ok(spec)
+    }
+
+    #[test]
+    fn v1_certificates_need_a_finalized_upgrade() {
+        let spec = draft("mqtts://a?allow_v1_certificates=true").unwrap();
+        assert!(check_version(&spec, 3).is_err());
+        assert_eq!(check_version(&spec, 4), Ok(()));
     }
 
     #[test]
