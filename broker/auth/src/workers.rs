@@ -649,8 +649,9 @@ impl Occupancy {
 
     fn eligible(&self, limit: usize) -> Eligible {
         let reserved = (limit / SOURCE_RESERVED_SHARE).max(1);
-        // This is at least half, so at most one source has reached it while there is room.
-        let max_per_source = limit.saturating_sub(reserved).max(1);
+        // This is over half, so at most one source has reached it while there is room. If it were
+        // one, any request in flight would lock out the suspects.
+        let max_per_source = limit.saturating_sub(reserved).max(2);
         let mut counts = self.by_source.iter();
         if let Some((source, _)) = counts.find(|(_, count)| **count >= max_per_source) {
             Eligible::TrustedExcept(*source)

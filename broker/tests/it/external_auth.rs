@@ -603,7 +603,7 @@ fn flood_of_wrong_passwords_does_not_delay_other_addresses() {
 /// Both kinds of backend share this code.
 #[test]
 fn slow_lookups_of_one_address_leave_requests_to_the_others() {
-    for max_requests in [2, 8] {
+    for max_requests in [3, 8] {
         check_slow_lookups_of_one_address(max_requests);
     }
 }
