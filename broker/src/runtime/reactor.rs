@@ -2319,7 +2319,8 @@ impl Reactor {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::ids::ObjectId;
+    use quorate_model::ids::{ObjectId, Timestamp};
+    use quorate_model::message_log::{Author, Delay, Record};
     use quorate_model::retained::QoS;
     use quorate_model::session::{Subscription, SubscriptionParams};
     use quorate_model::topic::filter::TopicFilter;
@@ -2431,6 +2432,47 @@ mod tests {
         reactor.set_fenced(true);
         let outcomes = ledger.take_outcomes();
         assert!(outcomes.len() == 88 && outcomes.iter().all(|outcome| !outcome.is_acked));
+    }
+
+    #[test]
+    fn due_messages_of_another_client_take_turns_with_a_burst() {
+        let mut reactor = reactor_with_subscribers(0);
+        let ledger = AckLedger::new(|| {});
+        let burst = (0..600).map(|_| ("burst", 1));
+        let messages = burst.chain([("other", 3), ("other", 2)]);
+        for (offset, (client, due)) in (0..).map(Offset::new).zip(messages) {
+            let record = Record {
+                qos: QoS::AtLeastOnce,
+                retain: false,
+                publisher: None,
+                expires: None,
+                author: Author {
+                    client_id: Some(client),
+                    principal: Some("fleet"),
+                },
+                delay: Some(Delay {
+                    due: Timestamp::new(due),
+                    address: [127, 0, 0, 1].into(),
+                    is_stored_user: false,
+                    is_granted: true,
+                    stamp: None,
+                }),
+                properties: &[],
+                payload: &[],
+            };
+            reactor.queues.due().push(DueMessage {
+                topic: "t".into(),
+                record: record.to_bytes().into(),
+                lease: ledger.new_lease(&ObjectId::DELAYED.key(), offset, false),
+                is_retry: false,
+                assigned_at: reactor.turn.now(),
+            });
+        }
+        reactor.turn.spend_budget();
+        reactor.publish_due();
+        let outcomes = ledger.take_outcomes();
+        let offsets = Vec::from_iter(outcomes.iter().map(|each| each.offset.get()));
+        assert_eq!(offsets[..6], [0, 601, 1, 600, 2, 3]);
     }
 
     #[test]

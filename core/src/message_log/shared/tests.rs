@@ -1065,6 +1065,45 @@ fn retries_of_one_publisher_hold_back_only_its_own_jobs() {
 }
 
 #[test]
+fn due_messages_of_another_principal_pass_a_burst_in_the_order_of_their_times() {
+    let id = ObjectId::DELAYED;
+    let key = id.key();
+    let burst = MAX_QUEUED as u64 + 100;
+    let mut fixture = Fixture::new();
+    fixture.append("t", burst as usize + 3);
+    let mut stored = Progress::default();
+    stored.cursor.offset = fixture.log.end();
+    let mut rows = vec![ObjectRow::Progress(id, Some(stored))];
+    let messages = (0..burst).map(|_| (1, 1));
+    let messages = messages.chain([(2, 30), (2, 20), (2, 10)]);
+    for (offset, (principal, due)) in (0..).zip(messages) {
+        let row = Pending::new(Timestamp::default(), 1, principal, Timestamp::new(due));
+        rows.push(ObjectRow::Pending(id, Offset::new(offset), Some(row)));
+    }
+    fixture.log.objects.apply_rows(rows);
+    let report = |fixture: &mut Fixture, report| {
+        let limited = GroupReport {
+            max_messages: 4,
+            ..report
+        };
+        fixture.report(1, vec![limited]);
+        fixture.receive_offsets(1)
+    };
+    fixture.log.time = Timestamp::new(1);
+    let first = registration(key.as_str(), UNLIMITED, &[], &[]);
+    assert_eq!(report(&mut fixture, first), [0, 1, 2, 3]);
+
+    fixture.log.time = Timestamp::new(30);
+    fixture.refresh_objects();
+    let mut acked = 0;
+    for next in [burst + 2, burst + 1, burst, 4, 5] {
+        let ack = progress(key.as_str(), UNLIMITED, &[acked], &[]);
+        assert_eq!(report(&mut fixture, ack), [next]);
+        acked = next;
+    }
+}
+
+#[test]
 fn dead_letters_stop_a_queue_only_before_version_4() {
     let count = ObjectTables::MAX_PENDING;
     let mut fixture = Fixture::new();

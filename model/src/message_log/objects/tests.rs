@@ -278,6 +278,48 @@ fn held_back_messages_are_checked_last_and_few_at_a_time() {
     assert!(due.eq([2_000].into_iter().chain(0..1_024)));
 }
 
+#[test]
+fn principals_and_their_clients_take_turns_among_the_due_messages() {
+    // The principal, the client and the due time.
+    let messages = [
+        (9, 9, 1),
+        (9, 9, 1),
+        (9, 9, 1),
+        (9, 8, 3),
+        (9, 8, 2),
+        (7, 7, 4),
+        (7, 7, NOW.get() + 1),
+        (6, 6, NOW.get() + 1),
+    ];
+    let mut rows = Vec::new();
+    for (offset, (principal, client, due)) in (0..).map(Offset::new).zip(messages) {
+        let row = Pending::new(NOW, 1, principal, Timestamp::new(due));
+        rows.push(ObjectRow::Pending(ObjectId::DELAYED, offset, Some(row)));
+        let charge = DelayedCharge {
+            principal,
+            client,
+            bytes: 1,
+        };
+        rows.push(ObjectRow::DelayedCharge(offset, Some(charge)));
+    }
+    let due = |tables: &ObjectTables| -> Vec<u64> {
+        let offsets = tables.due(ObjectId::DELAYED, NOW);
+        offsets.map(Offset::get).collect()
+    };
+    for rows in [rows.clone(), rows.into_iter().rev().collect()] {
+        let mut tables = ObjectTables::default();
+        tables.apply_rows(rows);
+        assert_eq!(due(&tables), [0, 5, 4, 1, 3, 2]);
+        tables.apply_rows(vec![
+            ObjectRow::DelayedCharge(Offset::new(4), None),
+            ObjectRow::Pending(ObjectId::DELAYED, Offset::new(4), None),
+            ObjectRow::Pending(ObjectId::DELAYED, Offset::new(5), None),
+            ObjectRow::DelayedCharge(Offset::new(5), None),
+        ]);
+        assert_eq!(due(&tables), [0, 3, 1, 2]);
+    }
+}
+
 const SINK: ObjectId = ObjectId::new(2);
 
 fn cursor_at(ordinal: u64) -> ObjectCursor {
