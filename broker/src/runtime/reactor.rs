@@ -1776,12 +1776,13 @@ impl Reactor {
     fn publish_due(&mut self) {
         let started_at = self.turn.work();
         while !self.turn.must_yield(started_at)
-            && let Some(due) = self.queues.due().pop()
+            && let Some((sender, due)) = self.queues.due().pop()
         {
             let work = self.turn.work();
             let broadcasts = self.delivery.broadcasts().len();
             self.publish_handler().publish_delayed(due);
             self.settle();
+            self.queues.due().charge(sender, self.turn.work() - work);
             // Only a message with many recipients pauses them, because a client's flood can cause
             // the same congestion.
             let is_large = self.turn.is_over_allowance(work);

@@ -23,6 +23,7 @@
 //! - `validation`: what a core checks before it proposes a replicant's commands.
 //! - `record`: the binary encoding of the body of a stored message.
 //! - `delayed`: whether a delayed message is held back.
+//! - `due_lines`: whose due message goes next.
 //! - `protocol`, `catch_up`, `group_fetch`, `backlog`: the RPCs with which nodes use the log.
 
 mod addressed;
@@ -32,6 +33,7 @@ mod command;
 mod compaction;
 mod delayed;
 mod delta;
+mod due_lines;
 mod group_fetch;
 pub mod objects;
 mod protocol;
@@ -51,6 +53,7 @@ pub use catch_up::{CatchUpBatch, CatchUpRead, ReadDepth, SessionProgress};
 pub use command::{ShardCommand, ShardOutcome, ShardReply};
 pub use compaction::{Run, RunSource};
 pub use delta::ShardDelta;
+pub use due_lines::{DelayedSender, DueKey, DueLines};
 pub use group_fetch::{
     Assignment, ConsumerReport, FailedAttempt, GroupDelivery, GroupFetch, GroupFetchRequest,
     GroupReport, Placement, delivery_cost, delivery_cost_of_size,

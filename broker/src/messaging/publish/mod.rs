@@ -78,6 +78,8 @@ pub(crate) struct Publishes {
     unconfirmed_events: UnconfirmedEvents,
     undelivered_wills: Vec<UndeliveredWills>,
     tail_queries: TailQueries,
+    /// The cluster time from which the latest delay was counted.
+    delayed_from: Timestamp,
 }
 
 /// A publish whose ack waits for confirmations, or a detached message.
@@ -103,6 +105,7 @@ impl Publishes {
             unconfirmed_events: UnconfirmedEvents::new(),
             undelivered_wills: Vec::new(),
             tail_queries: TailQueries::new(),
+            delayed_from: Timestamp::new(0),
         }
     }
 }

@@ -32,6 +32,9 @@ use crate::messaging::persistent::{Append, fits_into_log};
 use crate::state::mailbox::PublishReply;
 use crate::util::ids::{LogGeneration, PendingAckId};
 
+/// Ordinary corrections set a node's estimate of cluster time back by less than this.
+const MAX_CLOCK_JITTER_MS: u64 = 100;
+
 /// The partitions that a message is to be stored in.
 #[derive(Default)]
 pub(super) struct Selection {
@@ -60,18 +63,32 @@ fn without_stored<'a>(
     })
 }
 
+/// The time from which a delay counts. Messages are published in the order of their due times, so
+/// the clock's jitter must not make it precede that of the `previous` one.
+fn delay_start(now: Timestamp, previous: Timestamp) -> Timestamp {
+    if previous < now.plus_millis(MAX_CLOCK_JITTER_MS) {
+        now.max(previous)
+    } else {
+        now
+    }
+}
+
 impl PublishHandler<'_> {
     /// Returns the topic that subscribers will see, and a delayed message's due time.
     #[inline]
     pub(super) fn split_delay<'t>(
-        &self,
+        &mut self,
         topic: &'t str,
     ) -> Result<(&'t str, Option<Timestamp>), ReasonCode> {
         if !topic.starts_with(DELAYED_PREFIX) {
             return Ok((topic, None));
         }
         // The clock is read once, so that messages for one Unix time get equal due times.
-        let now = self.shared.control.cluster_time();
+        let now = delay_start(
+            self.shared.control.cluster_time(),
+            self.publishes.delayed_from,
+        );
+        self.publishes.delayed_from = now;
         let mut wall_time = now;
         self.shared
             .control
@@ -524,4 +541,15 @@ fn with_author(record: &Record<'_>, message: &Arc<Message>) -> Option<ClientWill
         is_persistent: false,
         message: Arc::clone(message),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn start_of_a_delay_ignores_jitter_but_follows_a_corrected_clock() {
+        let start = |now| delay_start(Timestamp::new(now), Timestamp::new(5_000)).get();
+        assert_eq!([5_001, 4_999, 2_000].map(start), [5_001, 5_000, 2_000]);
+    }
 }

@@ -26,6 +26,7 @@ use quorate_model::topic::filter::TopicFilter;
 use tokio::time::Instant;
 
 use super::consumers::{ConsumerId, Consumers, GroupId, GroupKey};
+use super::due_order::DueOrder;
 use super::progress::Progress;
 use super::schedule::{CROWD, Occupancy, Refill, Rescanned};
 use super::turns::Turns;
@@ -54,6 +55,8 @@ pub(super) struct GroupDeliveryState {
     queue: BTreeMap<Offset, Ready>,
     /// Those of `queue` that need not wait for the older ones. Empty for a logged group.
     turns: Turns,
+    /// For the delayed messages, all of `queue`. Otherwise empty.
+    due_order: DueOrder,
     /// Disjoint from `queue`. Changed only by `hold` and `release`; each holder is registered.
     in_flight: BTreeMap<Offset, InFlight>,
     /// Those of `queue` and `in_flight` that a consumer has refused. Empty for an object.
@@ -185,6 +188,7 @@ impl GroupDeliveryState {
             rotation: Rotation::default(),
             queue: BTreeMap::new(),
             turns: Turns::default(),
+            due_order: DueOrder::default(),
             in_flight: BTreeMap::new(),
             oversized: BTreeMap::new(),
             stalled_since: None,
@@ -468,6 +472,7 @@ impl GroupDeliveryState {
 
     fn release(&mut self, offset: Offset) -> Option<InFlight> {
         let released = self.in_flight.remove(&offset)?;
+        self.due_order.on_released(offset);
         let entry = self.holder(released.holder);
         assert!(
             entry.held_messages > 0 && entry.held >= released.ready.cost,
@@ -504,7 +509,7 @@ impl GroupDeliveryState {
             // Otherwise the scan or the schedule queues it later, in its turn.
             if self.progress.is_ready(offset) {
                 self.queue.insert(offset, ready);
-                // A light publisher's message also returns to its lane.
+                // The message also returns to its lane or line, if it has one.
                 self.queue_if_ready([offset]);
             }
         }
@@ -713,7 +718,9 @@ impl GroupDeliveryState {
             if let Some(row) = schedule.ready(offset)
                 && !self.in_flight.contains_key(&offset)
             {
-                if let Some(lane) = schedule.lane(row.key) {
+                if let Some(sender) = schedule.sender(offset) {
+                    self.due_order.insert(sender, row.due, offset);
+                } else if let Some(lane) = schedule.lane(row.key) {
                     self.turns.insert(lane, offset);
                 }
                 self.queue.entry(offset).or_insert(Ready {
@@ -761,7 +768,8 @@ impl GroupDeliveryState {
         if let Some(outcomes) = outcomes {
             schedule.on_committed(outcomes, tables);
         }
-        let candidates = schedule.refresh(tables, now, room);
+        let is_in_flight = |offset: &Offset| self.in_flight.contains_key(offset);
+        let candidates = schedule.refresh(tables, now, room, is_in_flight);
         if let Some(progress) = tables.progress(schedule.id) {
             self.committed = progress.cursor.offset;
         }
@@ -770,6 +778,8 @@ impl GroupDeliveryState {
         self.turns.retain(|lane, offset| {
             schedule.lane(lane.publisher) == Some(lane) && self.queue.contains_key(&offset)
         });
+        self.due_order
+            .retain(|offset| self.queue.contains_key(&offset));
         self.advance(self.committed);
         self.queue_if_ready(candidates);
     }
@@ -800,8 +810,18 @@ impl GroupDeliveryState {
         }
     }
 
-    /// Assigns queued messages, oldest first apart from the `turns`, while any consumer has room.
+    /// Assigns queued messages while any consumer has room. The oldest goes first, unless
+    /// `due_order` or `turns` has another.
     pub(super) fn dispatch(&mut self, consumers: &mut Consumers) {
+        while let Some(offset) = self.due_order.peek() {
+            if let Some(&ready) = self.queue.get(&offset)
+                && !self.assign(offset, ready, consumers)
+            {
+                return;
+            }
+            let is_assigned = self.queue.remove(&offset).is_some();
+            self.due_order.advance(is_assigned);
+        }
         let id = self.id;
         let mut from = Offset::default();
         while !self.is_recovering

@@ -9,12 +9,14 @@
 //! - `schedule`: adds retries, dead letters, order and delays to the group of an object.
 //! - `publishers`: each publisher's backlog in a queue, and how much of it is passed over for now.
 //! - `turns`: lets the messages of light publishers overtake those backlogs.
+//! - `due_order`: shares a consumer among the senders of delayed messages.
 //! - `consumers`: the fetch sessions, and what each has yet to be sent.
 
 mod consumers;
 mod cursor;
 mod delivery_state;
 mod dispatcher;
+mod due_order;
 pub(crate) mod fetch;
 mod progress;
 mod publishers;

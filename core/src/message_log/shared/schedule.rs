@@ -22,7 +22,7 @@ use quorate_model::ids::{ObjectId, Offset, TenantId, Timestamp};
 use quorate_model::message_log::objects::{
     Failure, ObjectOutcomes, ObjectTables, Pending, message_size,
 };
-use quorate_model::message_log::{FailedAttempt, FetchedMessage, Record};
+use quorate_model::message_log::{DelayedSender, FailedAttempt, FetchedMessage, Record};
 use quorate_model::object::{DeliveryPolicy, HeldPublishers};
 
 use super::publishers::Publishers;
@@ -122,6 +122,8 @@ pub(super) struct Schedule {
     /// Has every scanned message from the object's cursor on, unless that is acked, removed,
     /// deferred, pending or in `failed`.
     loaded: BTreeMap<Offset, Pending>,
+    /// For the delayed messages, the sender of each in `loaded`.
+    senders: BTreeMap<Offset, DelayedSender>,
     publishers: Publishers,
     refill_credit: usize,
     /// For an ordered queue, `loaded` by publisher. Only the first of each can be ready.
@@ -159,6 +161,7 @@ impl Schedule {
             sealed_end: None,
             cluster_version,
             loaded: BTreeMap::new(),
+            senders: BTreeMap::new(),
             publishers: Publishers::default(),
             refill_credit: REFILL_CREDIT,
             by_publisher: BTreeSet::new(),
@@ -183,6 +186,11 @@ impl Schedule {
 
     pub(super) fn get(&self, offset: Offset) -> Option<&Pending> {
         self.loaded.get(&offset)
+    }
+
+    /// `None` unless this is a loaded delayed message.
+    pub(super) fn sender(&self, offset: Offset) -> Option<DelayedSender> {
+        self.senders.get(&offset).copied()
     }
 
     /// Whether the scan must pause.
@@ -412,6 +420,7 @@ impl Schedule {
     /// Returns the publisher's next message, which may have become ready.
     pub(super) fn unload(&mut self, offset: Offset) -> Option<Offset> {
         let row = self.loaded.remove(&offset)?;
+        self.senders.remove(&offset);
         self.by_publisher.remove(&(row.key, offset));
         self.publishers.on_unloaded(row.key, self.share() / 2);
         self.refill_credit += REFILL_CREDIT_PER_MESSAGE;
@@ -578,12 +587,13 @@ impl Schedule {
     }
 
     /// Follows the shard's state: forgets what it no longer holds, and loads up to `room` pending
-    /// messages, or all of an ordered queue. Returns the messages that may be ready.
+    /// messages of a queue, or all of an ordered one. Returns the messages that may be ready.
     pub(super) fn refresh(
         &mut self,
         tables: &ObjectTables,
         now: Timestamp,
         room: usize,
+        is_in_flight: impl Fn(&Offset) -> bool,
     ) -> Vec<Offset> {
         let id = self.id;
         self.now = now;
@@ -594,7 +604,9 @@ impl Schedule {
         };
         self.gap_count = tables.gap_count(id);
         self.forget_removed(tables);
-        if self.pending_count > 0 {
+        if id == ObjectId::DELAYED {
+            self.load_delayed(tables, is_in_flight);
+        } else if self.pending_count > 0 {
             self.load_pending(tables, room);
         }
         self.count_retries(tables);
@@ -605,12 +617,38 @@ impl Schedule {
         due.map(|(offset, _)| *offset).collect()
     }
 
+    fn has_outcome(&self, offset: &Offset) -> bool {
+        self.failed.contains_key(offset) || self.acked.contains_key(offset)
+    }
+
+    /// Chooses anew which due messages wait here, so that a burst leaves room for later senders.
+    fn load_delayed(&mut self, tables: &ObjectTables, is_in_flight: impl Fn(&Offset) -> bool) {
+        let due = tables.due(self.id, self.now);
+        let waiting = due.filter(|offset| !is_in_flight(offset) && !self.has_outcome(offset));
+        let chosen: BTreeSet<Offset> = waiting.take(CROWD).collect();
+        let loaded = self.loaded.keys().copied();
+        let displaced: Vec<Offset> = loaded
+            .filter(|offset| !chosen.contains(offset) && !is_in_flight(offset))
+            .collect();
+        for offset in displaced {
+            self.unload(offset);
+        }
+        for offset in chosen {
+            if !self.loaded.contains_key(&offset)
+                && let Some(row) = tables.pending(self.id, offset)
+            {
+                let sender = tables.delayed_sender(offset, row);
+                self.senders.insert(offset, sender);
+                self.load(offset, row.clone(), None);
+            }
+        }
+    }
+
     fn load_pending(&mut self, tables: &ObjectTables, room: usize) {
         let id = self.id;
         let now = self.now;
-        let has_outcome =
-            |offset: &Offset| self.failed.contains_key(offset) || self.acked.contains_key(offset);
-        let is_new = |offset: &Offset| !self.loaded.contains_key(offset) && !has_outcome(offset);
+        let is_new =
+            |offset: &Offset| !self.loaded.contains_key(offset) && !self.has_outcome(offset);
         let new: Vec<Offset> = if self.policy.is_ordered {
             let all = tables.retriable_from(id, Offset::default());
             all.filter(is_new).collect()

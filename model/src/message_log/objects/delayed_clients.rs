@@ -8,6 +8,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::digest::RowHasher;
 use crate::ids::Offset;
+use crate::message_log::due_lines::DelayedSender;
 use crate::table::{Schema, Table};
 
 /// The keys of a delayed message's author, and what the message counts towards the quota.
@@ -49,6 +50,12 @@ impl DelayedClients {
             self.rows.insert(offset, new);
             self.update(new.principal, new.client, |usage| usage + new.bytes);
         }
+    }
+
+    /// The messages of a principal that have no row here count as those of one client.
+    pub(super) fn sender(&self, principal: u64, offset: Offset) -> DelayedSender {
+        let client = self.rows.get(&offset).map_or(0, |row| row.client);
+        DelayedSender { principal, client }
     }
 
     /// The usage and the key of each client. The largest comes first.

@@ -17,9 +17,11 @@
 //! - `requests`: reads and listings.
 //! - `dead_letter`: what a source could not publish.
 //! - `delayed_clients`: which clients of a principal have the most delayed messages.
+//! - `delayed_index`: which delayed messages are due, by sender.
 
 mod dead_letter;
 mod delayed_clients;
+mod delayed_index;
 mod gaps;
 mod requests;
 mod rows;

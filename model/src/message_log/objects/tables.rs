@@ -12,15 +12,17 @@ use imbl::{OrdMap, OrdSet};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::delayed_clients::{DelayedCharge, DelayedClients, DelayedHolder};
+use super::delayed_index::DelayedIndex;
 use super::gaps::{Gap, Gaps, Place};
 use super::requests::ObjectStats;
 use super::rows::{
-    Amount, Failure, ObjectCursor, Pending, PendingRows, Progress, ProgressRows, Routings, Seals,
+    Amount, ObjectCursor, Pending, PendingRows, Progress, ProgressRows, Routings, Seals,
     message_size,
 };
 use super::stream_sinks::{Attachment, Rewind, StreamSinks};
 use crate::ids::{Digest, ObjectId, Offset, Revision, StreamOffset, TenantId, Timestamp};
 use crate::message_log::UnreleasedId;
+use crate::message_log::due_lines::DelayedSender;
 use crate::message_log::record::Record;
 use crate::object::{Partition, ShardCatalog};
 use crate::state::row_batches;
@@ -33,12 +35,6 @@ const DELAYED_OVERHEAD_BYTES: u64 = 512;
 const MAX_MESSAGES_PER_MS: u64 = 1_000;
 /// The least that a restore adds to a stream's offsets, in case the clock is behind.
 const MIN_RESTORE_JUMP: u64 = 1_000_000_000;
-/// The most held-back delayed messages that are checked again at a time. No other waits for more.
-const MAX_DUE_HELD_BACK: usize = 1_024;
-/// How a node reports a delayed message that it holds back: as "Not authorized".
-const HELD_BACK: Failure = Failure::Rejected(0x87);
-
-type DueIndex = OrdSet<(ObjectId, Timestamp, Offset)>;
 
 /// Cloning takes constant time.
 #[derive(Clone, Debug, Default)]
@@ -54,10 +50,9 @@ pub struct ObjectTables {
     /// Each is before its object's cursor, or in a gap. The remaining fields are derived from these
     /// rows.
     pending: Table<PendingRows>,
-    /// Each row is in one of these three. The last two have the delayed messages that await a retry.
-    by_due: DueIndex,
-    delayed_retries: DueIndex,
-    held_back: DueIndex,
+    /// Each row is in one of these two.
+    by_due: OrdSet<(ObjectId, Timestamp, Offset)>,
+    delayed_index: DelayedIndex,
     /// A queue's pending messages, except for the dead letters.
     retriable: OrdSet<(ObjectId, Offset)>,
     totals: OrdMap<ObjectId, PendingTotals>,
@@ -260,17 +255,19 @@ impl ObjectTables {
         keys.map(|(_, _, offset)| *offset)
     }
 
-    /// The pending messages that may be attempted at `now`, the longest due first. The retries of
-    /// delayed messages follow, and then some held-back ones, of which there can be any number.
+    /// The pending messages that may be attempted at `now`, the longest due first. The senders of
+    /// delayed messages take turns instead.
     pub fn due(&self, id: ObjectId, now: Timestamp) -> impl Iterator<Item = Offset> {
         let first = (id, Timestamp::default(), Offset::default());
-        let last = (id, now, Offset::MAX);
-        let keys = self.by_due.range(first..=last);
-        let retries = self.delayed_retries.range(first..=last);
-        let held_back = self.held_back.range(first..=last).take(MAX_DUE_HELD_BACK);
-        keys.chain(retries)
-            .chain(held_back)
-            .map(|(_, _, offset)| *offset)
+        let keys = self.by_due.range(first..=(id, now, Offset::MAX));
+        let delayed = (id == ObjectId::DELAYED).then(|| self.delayed_index.due(now));
+        keys.map(|(_, _, offset)| *offset)
+            .chain(delayed.into_iter().flatten())
+    }
+
+    /// `row` is that of the delayed message at `offset`.
+    pub fn delayed_sender(&self, offset: Offset, row: &Pending) -> DelayedSender {
+        self.delayed_clients.sender(row.key, offset)
     }
 
     /// The pending messages of all objects.
@@ -478,8 +475,6 @@ impl ObjectTables {
                 && let Some(delay) = record.delay
             {
                 let principal = record.author.delayed_key(message.topic);
-                let pending = Pending::new(time, bytes, principal, delay.due);
-                self.set_pending(id, offset, Some(pending));
                 // An anonymous client has its principal's whole share. A stamp implies version 4.
                 let has_siblings =
                     record.author.principal.is_some() || crate::tenant::is_qualified(message.topic);
@@ -489,8 +484,10 @@ impl ObjectTables {
                         client: record.author.client_key(),
                         bytes: Self::delayed_charge(Amount::one(bytes)),
                     };
-                    self.delayed_clients.set(offset, Some(charge));
+                    self.set_delayed_charge(offset, Some(charge));
                 }
+                let pending = Pending::new(time, bytes, principal, delay.due);
+                self.set_pending(id, offset, Some(pending));
             }
         }
     }
@@ -785,7 +782,7 @@ impl ObjectTables {
         let mut totals = self.totals(id);
         if let Some(old) = &old {
             let amount = Amount::one(old.bytes);
-            self.due_index(id, old).remove(&(id, old.due, offset));
+            self.remove_due(id, offset, old);
             totals.all = totals.all - amount;
             if old.is_dead_letter() {
                 totals.dead_letters = totals.dead_letters - amount;
@@ -802,7 +799,7 @@ impl ObjectTables {
         }
         if let Some(new) = new {
             let amount = Amount::one(new.bytes);
-            self.due_index(id, &new).insert((id, new.due, offset));
+            self.insert_due(id, offset, &new);
             totals.all = totals.all + amount;
             if new.is_dead_letter() {
                 totals.dead_letters = totals.dead_letters + amount;
@@ -821,13 +818,32 @@ impl ObjectTables {
         old
     }
 
-    fn due_index(&mut self, id: ObjectId, row: &Pending) -> &mut DueIndex {
-        if id != ObjectId::DELAYED || row.failed_attempts == 0 || row.is_dead_letter() {
-            &mut self.by_due
-        } else if row.last_failure == Some(HELD_BACK) {
-            &mut self.held_back
+    /// The charge names the client under which the message is indexed. Either row may come first.
+    fn set_delayed_charge(&mut self, offset: Offset, charge: Option<DelayedCharge>) {
+        let id = ObjectId::DELAYED;
+        let Some(row) = self.pending(id, offset).cloned() else {
+            return self.delayed_clients.set(offset, charge);
+        };
+        self.remove_due(id, offset, &row);
+        self.delayed_clients.set(offset, charge);
+        self.insert_due(id, offset, &row);
+    }
+
+    fn insert_due(&mut self, id: ObjectId, offset: Offset, row: &Pending) {
+        if id == ObjectId::DELAYED && !row.is_dead_letter() {
+            let sender = self.delayed_sender(offset, row);
+            self.delayed_index.insert(sender, offset, row);
         } else {
-            &mut self.delayed_retries
+            self.by_due.insert((id, row.due, offset));
+        }
+    }
+
+    fn remove_due(&mut self, id: ObjectId, offset: Offset, row: &Pending) {
+        if id == ObjectId::DELAYED && !row.is_dead_letter() {
+            let sender = self.delayed_sender(offset, row);
+            self.delayed_index.remove(sender, offset, row);
+        } else {
+            self.by_due.remove(&(id, row.due, offset));
         }
     }
 
@@ -913,7 +929,7 @@ impl ObjectTables {
                 ObjectRow::Seal(id, None) => _ = self.seals.remove(&id),
                 ObjectRow::Routing(id, revision) => self.set_routed_at(id, revision),
                 ObjectRow::Attachment(id, row) => self.stream_sinks.set(id, row),
-                ObjectRow::DelayedCharge(offset, row) => self.delayed_clients.set(offset, row),
+                ObjectRow::DelayedCharge(offset, row) => self.set_delayed_charge(offset, row),
                 ObjectRow::Gaps(id, key, page) => self.gaps.set_page(id, key, page.map(Arc::from)),
             }
         }
@@ -978,7 +994,7 @@ impl ObjectTables {
                 previous = gap.end;
             }
         }
-        let indexed = self.by_due.len() + self.delayed_retries.len() + self.held_back.len();
+        let indexed = self.by_due.len() + self.delayed_index.len();
         assert_eq!(indexed, self.pending.len());
         for ((id, offset), _) in self.pending.iter() {
             let is_passed = |progress| self.is_passed(*id, progress, *offset);

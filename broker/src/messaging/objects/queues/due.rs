@@ -1,8 +1,9 @@
 //! The delayed messages that this reactor has been assigned, and has yet to publish.
 
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_model::message_log::{DelayedSender, DueKey, DueLines, Record};
 use quorate_mqtt::session::DeliveryLease;
 use quorate_mqtt::time::MonotonicTime;
 
@@ -27,14 +28,29 @@ pub(crate) enum Congested {
 /// Bounded by the consumer's limits. A message that is dropped here returns to the leader.
 #[derive(Debug, Default)]
 pub(crate) struct DueMessages {
-    messages: VecDeque<DueMessage>,
+    /// A sender's usage is the work that its messages have recently caused.
+    messages: DueLines<DueMessage>,
+    /// The number of messages that have been pushed.
+    arrivals: u64,
     /// One of them has added to a congestion, so they wait, at most for the next review.
     paused_for: Option<Congested>,
 }
 
 impl DueMessages {
     pub(crate) fn push(&mut self, message: DueMessage) {
-        self.messages.push_back(message);
+        let record = Record::decode(&message.record);
+        let author = record.map(|record| record.author).unwrap_or_default();
+        let delay = record.and_then(|record| record.delay);
+        let key = DueKey {
+            sender: DelayedSender {
+                principal: author.delayed_key(&message.topic),
+                client: author.client_key(),
+            },
+            due: delay.map(|delay| delay.due).unwrap_or_default(),
+            number: self.arrivals,
+        };
+        self.arrivals += 1;
+        self.messages.insert(key, message);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -45,11 +61,17 @@ impl DueMessages {
         self.paused_for.is_none() && !self.messages.is_empty()
     }
 
-    pub(crate) fn pop(&mut self) -> Option<DueMessage> {
+    /// Must be followed by [`Self::charge`].
+    pub(crate) fn pop(&mut self) -> Option<(DelayedSender, DueMessage)> {
         if self.paused_for.is_some() {
             return None;
         }
-        self.messages.pop_front()
+        let key = self.messages.peek()?;
+        Some((key.sender, self.messages.remove(key)?))
+    }
+
+    pub(crate) fn charge(&mut self, sender: DelayedSender, work: usize) {
+        self.messages.charge(sender, work as u64);
     }
 
     pub(crate) const fn pause(&mut self, cause: Congested) {
@@ -61,16 +83,21 @@ impl DueMessages {
         self.paused_for.take_if(|own| *own == cause).is_some()
     }
 
-    /// Ends a pause. After a long wait they return, because they may have been cancelled.
+    /// Ends a pause. After a long wait, a sender's messages return, because they may have been
+    /// cancelled. They all do, or the later ones would overtake the others.
     pub(crate) fn review(&mut self, now: MonotonicTime) {
         self.paused_for = None;
-        let oldest = self.messages.front();
-        if oldest.is_some_and(|oldest| oldest.assigned_at.plus_millis(MAX_BUFFERED_MS) <= now) {
-            self.return_all();
+        self.messages.halve_usage();
+        let mut overdue = BTreeSet::new();
+        for (key, message) in self.messages.messages() {
+            if message.assigned_at.plus_millis(MAX_BUFFERED_MS) <= now {
+                overdue.insert(key.sender);
+            }
         }
+        self.messages.retain(|key| !overdue.contains(&key.sender));
     }
 
     pub(crate) fn return_all(&mut self) {
-        self.messages.clear();
+        self.messages = DueLines::default();
     }
 }
