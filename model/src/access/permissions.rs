@@ -388,6 +388,13 @@ impl Permissions {
         rules.any(|rule| matches!(rule.topic, RuleTopic::Literal(_)) && concerns(rule, client))
     }
 
+    /// Whether a rule names the group. Otherwise [`Self::receive`] does not depend on the group.
+    #[inline]
+    pub fn is_protected(&self, group: &str) -> bool {
+        let protected = self.protected_groups.as_ref();
+        protected.is_some_and(|all| all.contains_key(group))
+    }
+
     /// Whether both were built from the same rules. May be false although the rules are equal.
     pub fn is_same_as(&self, other: &Self) -> bool {
         let is_same = |lists: (&Option<RuleList>, &Option<RuleList>)| match lists {
@@ -482,9 +489,7 @@ impl Permissions {
         topics: &str,
         group: Option<&str>,
     ) -> Decision {
-        let protected = self.protected_groups.as_ref();
-        let is_protected = |group: &&str| protected.is_some_and(|all| all.contains_key(*group));
-        let Some(group) = group.filter(is_protected) else {
+        let Some(group) = group.filter(|group| self.is_protected(group)) else {
             return self.decide(client, request, topics, GroupRules::Ignored);
         };
         let membership = self.decide(client, request, topics, GroupRules::Only(group));

@@ -83,6 +83,15 @@ impl<'a> Matcher<'a> {
         }
     }
 
+    /// After a key that matches, returns the one to seek to pass the groups of its pattern. Returns
+    /// `None` unless it is the key of a group.
+    pub(super) fn pass_groups(&mut self) -> Option<&[u8]> {
+        let pattern_len = self.key.iter().position(|byte| *byte == GROUP_SEPARATOR)?;
+        self.key.truncate(pattern_len);
+        self.key.byte(GROUP_SEPARATOR + 1);
+        Some(&self.key)
+    }
+
     /// Every matching key that starts with the matched levels continues with one of these.
     fn continuations(&self) -> [Option<&'a [u8]>; 5] {
         let depth = self.matched_ends.len();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::ids::{NodeId, TenantId};
-use crate::routing::route_table::{RouteTable, Row, Section};
+use crate::routing::route_table::{RouteTable, Row, Rows, Section};
 use crate::tenant::{self, NameRange};
 use crate::text::contains_ignore_case;
 use crate::topic::filter::TopicFilter;
@@ -36,14 +36,15 @@ impl RouteList {
     ) -> (BTreeMap<TopicFilter, Vec<NodeId>>, usize) {
         let mut filters = Vec::new();
         let mut total = 0;
-        self.0.for_each_match(topic.as_str(), &mut |row| {
-            let routes = row.holders().count();
-            let filter = row.filter();
-            total += routes;
-            if routes > 0 && filter.as_str() >= from {
-                filters.push(filter);
-            }
-        });
+        self.0
+            .for_each_match(topic.as_str(), Rows::All, &mut |row| {
+                let routes = row.holders().count();
+                let filter = row.filter();
+                total += routes;
+                if routes > 0 && filter.as_str() >= from {
+                    filters.push(filter);
+                }
+            });
         (self.page(filters, limit), total)
     }
 

@@ -52,6 +52,14 @@ pub(crate) enum Section {
     Trie,
 }
 
+/// Which rows a match visits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rows {
+    All,
+    /// Those that are not shared. The work does not depend on the number of groups.
+    Plain,
+}
+
 /// One filter and its holders.
 #[derive(Clone, Copy)]
 pub(crate) struct Row<'a> {
@@ -382,15 +390,15 @@ impl RouteTable {
         }
     }
 
-    /// Visits the row of every filter that matches `topic`.
-    pub(crate) fn for_each_match(&self, topic: &str, visit: &mut dyn FnMut(Row<'_>)) {
+    /// Visits those of `rows` whose filters match `topic`.
+    pub(crate) fn for_each_match(&self, topic: &str, rows: Rows, visit: &mut dyn FnMut(Row<'_>)) {
         let mut exact = self.section(Section::Exact).seek(topic.as_bytes());
-        self.visit_pattern(&mut exact, topic.as_bytes(), visit);
+        self.visit_pattern(&mut exact, topic.as_bytes(), rows, visit);
         self.deep_patterns.for_each_candidate(topic, |pattern| {
             exact.seek(pattern.as_bytes());
-            self.visit_pattern(&mut exact, pattern.as_bytes(), visit);
+            self.visit_pattern(&mut exact, pattern.as_bytes(), rows, visit);
         });
-        self.walk_trie(topic, visit);
+        self.walk_trie(topic, rows, visit);
     }
 
     /// Visits the plain filter and the shared subscriptions with the pattern that `cursor` has sought.
@@ -398,21 +406,29 @@ impl RouteTable {
         &self,
         cursor: &mut Cursor<'_>,
         pattern: &[u8],
+        rows: Rows,
         visit: &mut dyn FnMut(Row<'_>),
     ) {
-        while let Some(None | Some(GROUP_SEPARATOR)) = cursor.peek_after(pattern)
+        while let Some(next @ (None | Some(GROUP_SEPARATOR))) = cursor.peek_after(pattern)
+            && (next.is_none() || rows == Rows::All)
             && let Some((key, value)) = cursor.next_row()
         {
             visit(self.row(key, value));
         }
     }
 
-    fn walk_trie(&self, topic: &str, visit: &mut dyn FnMut(Row<'_>)) {
+    fn walk_trie(&self, topic: &str, rows: Rows, visit: &mut dyn FnMut(Row<'_>)) {
         let topic = Writer::concat(&[topic.as_bytes(), b"/"]);
         let mut matcher = Matcher::new(&topic);
         let mut cursor = self.section(Section::Trie).seek(&[]);
         while let Some((shared, suffix)) = cursor.peek() {
             if matcher.matches(shared, suffix) {
+                if rows == Rows::Plain
+                    && let Some(after_groups) = matcher.pass_groups()
+                {
+                    cursor.seek(after_groups);
+                    continue;
+                }
                 let (key, value) = well_formed(cursor.next_row());
                 visit(self.row(key, value));
             } else if let Some(candidate) = matcher.next_candidate() {
@@ -500,9 +516,18 @@ mod tests {
         Section::ALL.map(|section| table.scan(section, "", |_| ()).count())
     }
 
+    /// Also checks the match of only the plain rows.
     fn matches(table: &RouteTable, topic: &str) -> Vec<(u64, TopicFilter)> {
+        let all = matches_among(table, topic, Rows::All);
+        let mut plain = all.clone();
+        plain.retain(|(_, filter)| filter.share_group().is_none());
+        assert_eq!(matches_among(table, topic, Rows::Plain), plain);
+        all
+    }
+
+    fn matches_among(table: &RouteTable, topic: &str, rows: Rows) -> Vec<(u64, TopicFilter)> {
         let mut found = Vec::new();
-        table.for_each_match(topic, &mut |row| {
+        table.for_each_match(topic, rows, &mut |row| {
             found.extend(
                 row.holders()
                     .map(|holder| (holder.node.get(), row.filter())),
@@ -591,6 +616,22 @@ mod tests {
             let expected = matching.map(|filter| (1, filter.clone()));
             assert_eq!(matches(&table, text), Vec::from_iter(expected), "{text}");
         }
+    }
+
+    #[test]
+    fn match_of_plain_rows_passes_over_the_groups_of_each_pattern() {
+        let mut table = RouteTable::default();
+        // The last is as long as a pattern that matches `/` can be.
+        for pattern in ["/", "#", "+/+", "+/+/#"] {
+            table.insert(origin(1, 1), &filter(pattern));
+            for group in 0..200 {
+                table.insert(origin(1, 1), &filter(&format!("$share/{group}/{pattern}")));
+            }
+        }
+        let mut visited = 0;
+        table.for_each_match("/", Rows::Plain, &mut |_| visited += 1);
+        assert_eq!(visited, 4);
+        assert_eq!(matches(&table, "/").len(), 4 * 201);
     }
 
     #[test]

@@ -40,7 +40,7 @@ use crate::retained::scan::{self, ScanResult};
 use crate::retained::totals::{RetainedTotals, RetainedUsage};
 use crate::retained::{self, Retained, RetainedMessages, RetainedOwner};
 use crate::routing::route_list::RouteList;
-use crate::routing::route_table::{RouteTable, Section, Target};
+use crate::routing::route_table::{RouteTable, Rows, Section, Target};
 use crate::session::client_id::ClientId;
 use crate::state::change::Change;
 use crate::state::reply::CommandLimit;
@@ -476,9 +476,11 @@ impl ClusterView {
     }
 
     fn visit_targets(&self, topic: &str, mut visit: impl FnMut(Target<'_>)) {
-        self.tables.routes.for_each_match(topic, &mut |row| {
-            row.for_each_target(|holder| !self.is_local(*holder), &mut visit);
-        });
+        self.tables
+            .routes
+            .for_each_match(topic, Rows::All, &mut |row| {
+                row.for_each_target(|holder| !self.is_local(*holder), &mut visit);
+            });
     }
 
     /// Like `for_each_target`, but caches the results of `map_target` until a matching route
@@ -526,11 +528,11 @@ impl ClusterView {
                     readers.insert(index, node);
                 }
             };
-            self.tables.routes.for_each_match(topic, &mut |row| {
-                if row.plain_filter().is_some() {
+            self.tables
+                .routes
+                .for_each_match(topic, Rows::Plain, &mut |row| {
                     row.for_each_target(|holder| !self.is_local(*holder), &mut add_reader);
-                }
-            });
+                });
             0
         })
     }

@@ -54,6 +54,9 @@ use crate::util::ids::{ReactorNumber, SessionHandle, SessionKey};
 const MAX_MEMBER_ATTEMPTS: u8 = 16;
 /// A broadcast is routed, and its large outputs are written, this many subscribers at a time.
 const MAX_SLICE_TARGETS: usize = 256;
+/// A session with more subscriptions may be in so many groups that it is cheaper to copy a message
+/// than to check it for each.
+const MAX_UNCACHED_FILTERS: usize = 16;
 /// A delivery may hash its topic, and compare it with ACL rules. This much takes one unit of work.
 pub(crate) const DELIVERED_TOPIC_BYTES_PER_WORK: usize = 1_024;
 
@@ -615,10 +618,13 @@ impl DeliveryHandler<'_> {
         let qos = message.meta.qos.min(target.qos);
         let session = target.session;
         let entry = &mut self.sessions[session];
-        if !entry
-            .access
-            .may_receive(entry.session.client_id(), message.topic, target)
-        {
+        let client = entry.session.client_id();
+        let may_receive = if entry.filters.len() > MAX_UNCACHED_FILTERS {
+            entry.access.may_receive_cached(client, message, target)
+        } else {
+            entry.access.may_receive(client, message.topic, target)
+        };
+        if !may_receive {
             if let Some(stamp) = stamp.filter(|_| may_be_duplicate && qos == QoS::ExactlyOnce) {
                 entry.session.release_unsent(stamp.position);
                 self.sessions

@@ -12,9 +12,11 @@ use quorate_model::session::Subscription;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::stable_hash::{AddressHash, stable_hash};
 use quorate_model::topic::filter::{TopicFilter, pattern_matches};
+use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::time::MonotonicTime;
 
 use super::Target;
+use super::group_verdicts::GroupVerdicts;
 use crate::state::connection::Identity;
 
 const MAX_CACHED_TOPIC_BYTES: usize = 128;
@@ -52,6 +54,7 @@ struct Restrictions {
     /// The topic, QoS and RETAIN flag of the last allowed publish. Most clients repeat them. The
     /// topic is empty if there is none.
     last_allowed: (String, QoS, bool),
+    group_verdicts: GroupVerdicts,
 }
 
 impl SessionAccess {
@@ -127,9 +130,11 @@ impl SessionAccess {
                     is_outdated: false,
                     suspended: BTreeMap::new(),
                     last_allowed: (String::new(), QoS::AtMostOnce, false),
+                    group_verdicts: GroupVerdicts::default(),
                 }));
             }
             Some(current) => {
+                current.group_verdicts = GroupVerdicts::default();
                 let is_outdated = mem::take(&mut current.is_outdated);
                 if !is_outdated && current.permissions.is_same_as(&permissions) {
                     return false;
@@ -265,6 +270,33 @@ impl SessionAccess {
         let group = target.source.group();
         let group = group.and_then(|group| group.filter.share_group());
         self.coverage(id, topic, group, target.qos) == Coverage::All
+    }
+
+    /// Like [`Self::may_receive`], but checks a message once for all the groups that no rule names.
+    /// That takes an owned copy of the message.
+    pub(crate) fn may_receive_cached(
+        &mut self,
+        id: &ClientId,
+        message: &MessageRef<'_>,
+        target: &Target,
+    ) -> bool {
+        let topic = message.topic;
+        let group = target.source.group();
+        if let Some(group) = group.and_then(|group| group.filter.share_group())
+            && let Some(restrictions) = &mut self.restrictions
+            && !restrictions.permissions.is_protected(group)
+            && self.identity.tenant.owns(topic)
+        {
+            let client = self.identity.client(id);
+            let permissions = &restrictions.permissions;
+            let decide = || {
+                let decision = permissions.receive(client, topic, None, target.qos);
+                decision.coverage == Coverage::All
+            };
+            let verdicts = &mut restrictions.group_verdicts;
+            return verdicts.get_or_decide(&message.to_shared(), target.qos, decide);
+        }
+        self.may_receive(id, topic, target)
     }
 
     /// Whether the rules can deny a non-shared subscription whose messages the client may receive.

@@ -7,6 +7,7 @@ mod access;
 mod checkpoint_state;
 mod drops;
 mod filter_set;
+mod group_verdicts;
 mod pace;
 mod packet_trace;
 mod persistent;
