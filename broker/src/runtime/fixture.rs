@@ -30,15 +30,20 @@ use crate::state::turn::Turn;
 use crate::util::Clock;
 use crate::util::ids::{ReactorNumber, SessionKey};
 
-/// A control plane that has no view, treats every revision as visible and panics on a proposal.
-struct NoCluster;
+/// A control plane that has a fixed view or none, treats every revision as visible and panics on a
+/// proposal.
+struct NoCluster(Option<ClusterView>);
 
 impl ControlPlane for NoCluster {
     fn propose(&self, commands: Vec<Command>, _: ProposalCallback) {
         panic!("unexpected proposal: {commands:?}");
     }
 
-    fn view(&self, _: &mut dyn FnMut(&ClusterView)) {}
+    fn view(&self, inspect: &mut dyn FnMut(&ClusterView)) {
+        if let Some(view) = &self.0 {
+            inspect(view);
+        }
+    }
 
     fn cluster_time(&self) -> Timestamp {
         Timestamp::default()
@@ -96,12 +101,18 @@ pub(crate) fn shared() -> Shared {
     let waker = Waker::new(Poll::new().unwrap().registry(), Token(0)).unwrap();
     let shared = Shared::new(
         config,
-        Arc::new(NoCluster),
+        Arc::new(NoCluster(None)),
         vec![Mailbox::new(waker)],
         Peers::default(),
         Clock::start(),
     );
     open_without_sockets(&shared).unwrap();
+    shared
+}
+
+pub(crate) fn shared_with_view(view: ClusterView) -> Shared {
+    let mut shared = shared();
+    shared.control = Arc::new(NoCluster(Some(view)));
     shared
 }
 

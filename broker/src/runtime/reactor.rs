@@ -2322,15 +2322,18 @@ impl Reactor {
 mod tests {
     use quorate_model::ids::{ObjectId, Timestamp};
     use quorate_model::message_log::{Author, Delay, Record};
+    use quorate_model::object::{CatalogChange, Object, ObjectKind, ObjectName, ObjectSpec};
     use quorate_model::retained::QoS;
     use quorate_model::session::{Subscription, SubscriptionParams};
+    use quorate_model::state::change::Change;
+    use quorate_model::state::view::ClusterView;
     use quorate_model::topic::filter::TopicFilter;
     use quorate_mqtt::session::AckLedger;
 
     use super::*;
     use crate::config::Slices;
     use crate::messaging::objects::DueMessage;
-    use crate::runtime::fixture::{Fixture, message};
+    use crate::runtime::fixture::{Fixture, anonymous, message, shared_with_view};
 
     /// A reactor with `count` offline sessions that subscribe to `t`, and queue what they get.
     fn reactor_with_subscribers(count: usize) -> Reactor {
@@ -2500,6 +2503,49 @@ mod tests {
             reactor.on_mailbox_event(ReactorEvent::CapacityAvailable);
             assert_eq!(ledger.has_outcomes(), resumes);
         }
+    }
+
+    /// Shows the reactor a catalog with one queue of each tenant. Returns the sessions that it then
+    /// reviews.
+    fn swept_for_queues_of(reactor: &mut Reactor, tenants: &[TenantId]) -> Vec<u32> {
+        let mut view = ClusterView::new(7);
+        for tenant in tenants {
+            let queue = Object {
+                id: ObjectId::new((1 + tenant.get()).into()),
+                name: ObjectName::in_tenant(*tenant, "q").unwrap(),
+                created: Timestamp::default(),
+                spec: ObjectSpec::new(ObjectKind::Queue, Vec::new()),
+            };
+            view.apply_change(&Change::Catalog(Box::new(CatalogChange::ObjectSet(queue))));
+        }
+        let subscribers = &mut reactor.object_subscribers;
+        subscribers.on_catalog_changed(&shared_with_view(view));
+        let swept = std::iter::from_fn(|| subscribers.next_to_sweep());
+        swept.map(|session| session.key.0).collect()
+    }
+
+    #[test]
+    fn change_of_an_object_has_only_the_subscribers_of_its_tenant_reviewed() {
+        let filter = TopicFilter::new("$queue/q").unwrap();
+        let mut reactor = reactor_with_subscribers_to(filter.as_str(), 2);
+        let tenants = [TenantId::DEFAULT, TenantId::new(2)];
+        for (session, tenant) in reactor.sessions.handles().into_iter().zip(tenants) {
+            let mut identity = anonymous();
+            identity.tenant = tenant;
+            let entry = &mut reactor.sessions[session.key];
+            entry.access.set_identity(identity);
+            entry.connection = Some(ConnectionKey {
+                slot: session.key.0,
+                generation: 0,
+            });
+            reactor.object_handler().review(session, &filter, None);
+        }
+        // That review has found no view, and is repeated.
+        assert!(swept_for_queues_of(&mut reactor, &[]).contains(&0));
+        assert_eq!(swept_for_queues_of(&mut reactor, &tenants[..1]), [0]);
+        assert_eq!(swept_for_queues_of(&mut reactor, &tenants), [1]);
+        assert!(swept_for_queues_of(&mut reactor, &tenants).is_empty());
+        assert_eq!(swept_for_queues_of(&mut reactor, &tenants[1..]), [0]);
     }
 
     #[test]
