@@ -77,6 +77,11 @@ impl TenantSweeps {
         !self.passes.is_empty()
     }
 
+    /// The tenant of the slot that [`Self::next_slot`] has just returned.
+    pub(crate) const fn latest(&self) -> TenantId {
+        self.last
+    }
+
     /// `first_from` finds a tenant's first slot from the given one on. Returns `None` if all sweeps
     /// or this turn's share of them are complete.
     pub(crate) fn next_slot(

@@ -1,5 +1,7 @@
 //! The objects in the view, and the commands that change them.
 
+use std::collections::BTreeSet;
+
 use imbl::{OrdMap, OrdSet};
 use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
@@ -59,6 +61,28 @@ pub struct Catalog {
     /// The objects that capture the `disconnected` events of any client.
     capturing_disconnects: OrdSet<ObjectId>,
     by_topic: TopicIndex,
+}
+
+/// A copy of the objects' names, settings and partitions, without their statuses or usages.
+#[derive(Debug, Default)]
+pub struct Definitions {
+    objects: Table<Objects>,
+    partitionings: Table<Partitionings>,
+}
+
+impl Definitions {
+    /// The tenants of the objects that have been created, changed or deleted in `later`.
+    pub fn changed_tenants(&self, later: &Self) -> BTreeSet<TenantId> {
+        let edited = self.objects.changes_to(&later.objects);
+        let repartitioned = self.partitionings.changes_to(&later.partitionings);
+        let edited = edited.iter().map(|(id, _)| id);
+        let ids = edited.chain(repartitioned.iter().map(|(id, _)| id));
+        let versions = ids.flat_map(|id| [self.objects.get(id), later.objects.get(id)]);
+        versions
+            .flatten()
+            .map(|object| object.name.tenant())
+            .collect()
+    }
 }
 
 /// What a command depends on, besides the catalog.
@@ -924,9 +948,12 @@ impl Catalog {
         }
     }
 
-    /// Changes with the objects' names, settings and partitions, but not with statuses or usages.
-    pub fn definitions_digest(&self) -> Digest {
-        self.objects.digest().with(self.partitionings.digest())
+    /// Takes constant time.
+    pub fn definitions(&self) -> Definitions {
+        Definitions {
+            objects: self.objects.clone(),
+            partitionings: self.partitionings.clone(),
+        }
     }
 
     pub(crate) fn digest(&self) -> Digest {

@@ -37,8 +37,8 @@ pub use births::{
     BirthTables, BirthVersion, NodeEvent, NodeEventKind, SharedBytes,
 };
 pub use catalog::{
-    Catalog, CatalogChange, CatalogCommand, CatalogRejection, Fill, MAX_CONNECTORS, MAX_OBJECTS,
-    MAX_SINKS_PER_STREAM, ObjectStatus,
+    Catalog, CatalogChange, CatalogCommand, CatalogRejection, Definitions, Fill, MAX_CONNECTORS,
+    MAX_OBJECTS, MAX_SINKS_PER_STREAM, ObjectStatus,
 };
 pub use connector::{ConnectorSpec, ConnectorState, MAX_CONNECTOR_BYTES, Options};
 pub use definition::{

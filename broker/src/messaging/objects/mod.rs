@@ -2,9 +2,9 @@
 //! `docs/design/streams-and-queues.md`.
 //!
 //! Such a subscription is stored and listed like a live one, but matches no topic. Whenever the
-//! subscription, the connection, the client's rights or the catalog changes, it is *reviewed*, which
-//! starts or stops serving it. A client is disconnected if that stops against its will. A stored
-//! subscription that cannot be served is *dormant* until it can.
+//! subscription, the connection, the client's rights or an object of its tenant changes, it is
+//! *reviewed*, which starts or stops serving it. A client is disconnected if that stops against its
+//! will. A stored subscription that cannot be served is *dormant* until it can.
 //!
 //! - `access`: finds the object of a subscription, and checks the client's rights.
 //! - `outlet`: passes a stored message to the session of one subscription.
@@ -18,14 +18,16 @@ mod queues;
 mod reads;
 mod streams;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::num::NonZeroU32;
 
 pub(crate) use access::{Denial, Resolved, resolve};
 use outlet::{Outlet, OutletId};
 pub(crate) use queues::{Congested, DueMessage, QueueHandler, Queues};
-use quorate_model::ids::{Digest, ObjectId};
+use quorate_model::ids::{ObjectId, TenantId};
 use quorate_model::message_log::objects::StreamPosition;
+use quorate_model::object::Definitions;
 use quorate_model::session::event::DisconnectCause;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::SessionNumber;
@@ -39,8 +41,8 @@ use crate::state::connection::Connections;
 use crate::state::session::Sessions;
 use crate::state::turn::Turn;
 use crate::telemetry::incidents::{IncidentKind, Occurrence};
-use crate::util::handler;
 use crate::util::ids::{ConnectionKey, SessionHandle};
+use crate::util::{TenantSweeps, handler};
 
 /// The work of reviewing one subscription, in the units of `Turn::add_work`.
 const REVIEW_WORK: usize = 8;
@@ -49,42 +51,83 @@ const REVIEW_WORK: usize = 8;
 #[derive(Debug, Default)]
 pub(crate) struct ObjectSubscribers {
     clients: BTreeMap<SessionNumber, Client>,
+    /// The sessions of `clients`, by tenant and slot. One that has ended may be missing.
+    by_tenant: BTreeMap<(TenantId, u32), SessionHandle>,
     last_outlet: OutletId,
-    /// The catalog's definitions when the latest sweep started.
-    definitions: Option<Digest>,
-    /// The next client of the sweep, which reviews them all.
-    sweep_from: Option<SessionNumber>,
+    /// As of the latest change of the catalog.
+    definitions: Definitions,
+    /// The tenants in which a review has found no view since then.
+    unreviewed: BTreeSet<TenantId>,
+    sweeps: TenantSweeps,
 }
 
 #[derive(Debug)]
 struct Client {
     session: SessionHandle,
+    tenant: TenantId,
     connection: ConnectionKey,
     /// The subscriptions that are not dormant.
     served: BTreeMap<TopicFilter, (ObjectId, OutletId)>,
 }
 
 impl ObjectSubscribers {
+    /// Starts a sweep of the subscribers of each tenant whose objects have changed. Locks the view.
     pub(crate) fn on_catalog_changed(&mut self, shared: &Shared) {
         let mut definitions = None;
         shared
             .control
-            .view(&mut |view| definitions = Some(view.catalog().definitions_digest()));
-        if definitions != self.definitions {
-            self.definitions = definitions;
-            self.sweep_from = Some(SessionNumber(0));
+            .view(&mut |view| definitions = Some(view.catalog().definitions()));
+        let Some(definitions) = definitions else {
+            return;
+        };
+        let mut tenants = mem::take(&mut self.unreviewed);
+        tenants.extend(self.definitions.changed_tenants(&definitions));
+        self.definitions = definitions;
+        for tenant in tenants {
+            self.sweeps.restart(tenant);
         }
     }
 
-    pub(crate) const fn is_sweeping(&self) -> bool {
-        self.sweep_from.is_some()
+    pub(crate) fn is_sweeping(&self) -> bool {
+        self.sweeps.is_active()
     }
 
     pub(crate) fn next_to_sweep(&mut self) -> Option<SessionHandle> {
-        let from = self.sweep_from.take()?;
-        let (number, client) = self.clients.range(from..).next()?;
-        self.sweep_from = Some(SessionNumber(number.0 + 1));
-        Some(client.session)
+        let first_from = |tenant: TenantId, slot: u32| {
+            let mut sessions = self.by_tenant.range((tenant, slot)..=(tenant, u32::MAX));
+            sessions.next().map(|(_, session)| session.key.0)
+        };
+        // The caller bounds a turn by the work of the reviews.
+        self.sweeps.start_turn(u32::MAX);
+        let slot = self.sweeps.next_slot(first_from)?;
+        self.by_tenant.get(&(self.sweeps.latest(), slot)).copied()
+    }
+
+    fn get_or_insert(
+        &mut self,
+        session: SessionHandle,
+        tenant: TenantId,
+        connection: ConnectionKey,
+    ) -> &Client {
+        self.clients.entry(session.number).or_insert_with(|| {
+            self.by_tenant.insert((tenant, session.key.0), session);
+            Client {
+                session,
+                tenant,
+                connection,
+                served: BTreeMap::new(),
+            }
+        })
+    }
+
+    fn remove(&mut self, number: SessionNumber) -> Option<Client> {
+        let client = self.clients.remove(&number)?;
+        let key = (client.tenant, client.session.key.0);
+        // Another session may have taken the slot.
+        if self.by_tenant.get(&key) == Some(&client.session) {
+            self.by_tenant.remove(&key);
+        }
+        Some(client)
     }
 }
 
@@ -128,10 +171,10 @@ impl ObjectHandler<'_> {
             .sessions
             .resolve(session)
             .and_then(|entry| entry.connection);
-        let clients = &mut self.object_subscribers.clients;
+        let clients = &self.object_subscribers.clients;
         let known = clients.get(&session.number).map(|client| client.connection);
         if known != connection
-            && let Some(client) = clients.remove(&session.number)
+            && let Some(client) = self.object_subscribers.remove(session.number)
         {
             for (_, outlet) in client.served.into_values() {
                 self.stop(outlet);
@@ -151,12 +194,12 @@ impl ObjectHandler<'_> {
         let Some(connection) = self.connection_of(session) else {
             return;
         };
-        let clients = &mut self.object_subscribers.clients;
-        let client = clients.entry(session.number).or_insert(Client {
-            session,
-            connection,
-            served: BTreeMap::new(),
-        });
+        // A change that this review sees may be undone before the reactor is told of it.
+        self.object_subscribers.on_catalog_changed(self.shared);
+        let tenant = self.sessions[session.key].access.identity().tenant;
+        let client = self
+            .object_subscribers
+            .get_or_insert(session, tenant, connection);
         let addr = self.turn.addr(session.key);
         let subscription = self.shared.router.read().subscription(addr, filter);
         let entry = &self.sessions[session.key];
@@ -170,7 +213,7 @@ impl ObjectHandler<'_> {
             // The object has been deleted, and another created with its name.
             Ok(_) => return self.disconnect(session, ReasonCode::TopicFilterInvalid),
             Err(Denial::NoView) if start.is_none() => {
-                self.object_subscribers.definitions = None;
+                self.object_subscribers.unreviewed.insert(tenant);
                 return;
             }
             Err(denial) if expected.is_some() => return self.evict(session, &denial),
@@ -218,7 +261,7 @@ impl ObjectHandler<'_> {
             .get(&session.number)
             .is_some_and(|client| !client.served.is_empty());
         if !has_served && !self.sessions[session.key].filters.has_objects() {
-            clients.remove(&session.number);
+            self.object_subscribers.remove(session.number);
         }
         if let Some((_, outlet)) = served {
             self.stop(outlet);
