@@ -105,6 +105,11 @@ impl<T> DueLines<T> {
         self.messages.is_empty()
     }
 
+    /// Whether no sender has messages or usage.
+    pub fn is_idle(&self) -> bool {
+        self.principals.accounts.is_empty() && self.clients.accounts.is_empty()
+    }
+
     /// In no useful order.
     pub fn messages(&self) -> impl Iterator<Item = (&DueKey, &T)> {
         self.messages.iter()
@@ -217,12 +222,12 @@ mod tests {
         add(&mut lines, STRANGER, 3);
         assert_eq!(serve(&mut lines, 8), [1, 3, 3, 3, 2, 2, 1, 1]);
         lines.retain(|_| false);
+        assert!(lines.is_empty() && !lines.is_idle());
         for _ in 0..9 {
             lines.halve_usage();
         }
-        for ranking in [lines.principals, lines.clients] {
-            assert!(ranking.accounts.is_empty() && ranking.waiting.is_empty());
-        }
+        assert!(lines.is_idle());
+        assert!(lines.principals.waiting.is_empty() && lines.clients.waiting.is_empty());
     }
 
     #[test]

@@ -53,8 +53,9 @@ impl DueMessages {
         self.messages.insert(key, message);
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.messages.is_empty()
+    /// Also true after the last message, because only reviews forget its sender.
+    pub(crate) fn needs_review(&self) -> bool {
+        !self.messages.is_idle()
     }
 
     pub(crate) fn has_work(&self) -> bool {

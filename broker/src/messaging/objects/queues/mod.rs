@@ -599,7 +599,7 @@ impl QueueHandler<'_> {
         self.send_requests();
         let state = &mut *self.queues;
         let needs_review = !state.active.is_empty()
-            || !state.due.is_empty()
+            || state.due.needs_review()
             || state.consumers.any(GroupConsumer::needs_review);
         if needs_review && !mem::replace(&mut state.is_timer_armed, true) {
             self.turn.set_timer_in(REVIEW_INTERVAL_MS, Timer::Queues);
