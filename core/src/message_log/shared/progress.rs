@@ -38,7 +38,7 @@ impl Progress {
         match self {
             Self::Cursor(_) => false,
             Self::Schedule(schedule) => {
-                schedule.get(offset).is_some() || schedule.may_be_deferred(offset)
+                schedule.get(offset).is_some() || schedule.may_be_loaded_later(offset)
             }
         }
     }

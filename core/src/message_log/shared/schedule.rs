@@ -237,9 +237,14 @@ impl Schedule {
     }
 
     /// Whether a refill may yet load the message, unless it is loaded.
-    pub(super) fn may_be_deferred(&self, offset: Offset) -> bool {
+    fn may_be_deferred(&self, offset: Offset) -> bool {
         let first = self.publishers.first_deferred();
         first.is_some_and(|first| first <= offset) && !self.acked.contains_key(&offset)
+    }
+
+    /// Whether a refill or a refresh may yet load the message, unless it is loaded.
+    pub(super) fn may_be_loaded_later(&self, offset: Offset) -> bool {
+        self.may_be_deferred(offset) || self.id == ObjectId::DELAYED && !self.has_outcome(&offset)
     }
 
     /// `None` unless the publisher is light.

@@ -1104,6 +1104,28 @@ fn due_messages_of_another_principal_pass_a_burst_in_the_order_of_their_times() 
 }
 
 #[test]
+fn due_message_that_a_consumer_holds_is_not_assigned_again_when_its_turn_comes() {
+    let id = ObjectId::DELAYED;
+    let key = id.key();
+    let mut fixture = Fixture::new();
+    fixture.append("t", 2);
+    let mut stored = Progress::default();
+    stored.cursor.offset = fixture.log.end();
+    let mut rows = vec![ObjectRow::Progress(id, Some(stored))];
+    for (offset, due) in [(0, 1), (1, 2)] {
+        let row = Pending::new(Timestamp::default(), 1, 1, Timestamp::new(due));
+        rows.push(ObjectRow::Pending(id, Offset::new(offset), Some(row)));
+    }
+    fixture.log.objects.apply_rows(rows);
+    // The second is not loaded yet, like one beyond its sender's share.
+    fixture.log.time = Timestamp::new(1);
+    fixture.report(1, vec![registration(key.as_str(), UNLIMITED, &[], &[1])]);
+    fixture.log.time = Timestamp::new(2);
+    fixture.refresh_objects();
+    assert_eq!(fixture.receive_offsets(1), [0]);
+}
+
+#[test]
 fn dead_letters_stop_a_queue_only_before_version_4() {
     let count = ObjectTables::MAX_PENDING;
     let mut fixture = Fixture::new();
