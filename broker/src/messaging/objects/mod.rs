@@ -56,7 +56,7 @@ pub(crate) struct ObjectSubscribers {
     last_outlet: OutletId,
     /// As of the latest change of the catalog.
     definitions: Definitions,
-    /// The tenants in which a review has found no view since then.
+    /// The tenants to sweep at the next change, because a review has failed for lack of a view.
     unreviewed: BTreeSet<TenantId>,
     sweeps: TenantSweeps,
 }
@@ -194,7 +194,8 @@ impl ObjectHandler<'_> {
         let Some(connection) = self.connection_of(session) else {
             return;
         };
-        // A change that this review sees may be undone before the reactor is told of it.
+        // Otherwise an object that this review finds could be deleted again before the next
+        // comparison of the definitions, which would then show no change.
         self.object_subscribers.on_catalog_changed(self.shared);
         let tenant = self.sessions[session.key].access.identity().tenant;
         let client = self
