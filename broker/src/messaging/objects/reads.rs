@@ -350,6 +350,16 @@ mod tests {
     }
 
     #[test]
+    fn readers_share_scans_however_many_subscriptions_were_made_between_them() {
+        let mut queue = ReadQueue::new();
+        for number in 0..30 {
+            queue.push(OutletId(number * 5_000), device(number), ReadKind::Scan);
+        }
+        let permit = queue.pop(MonotonicTime::from_millis(1_000)).unwrap();
+        assert_eq!(queue.companions(permit).count(), 29);
+    }
+
+    #[test]
     fn replay_starts_while_scans_fill_their_slots() {
         let now = MonotonicTime::from_millis(1_000);
         let mut queue = ReadQueue::new();
