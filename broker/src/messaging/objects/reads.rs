@@ -7,8 +7,9 @@
 //!
 //! With equal turns alone, a fleet's readers would all finish last, or never if the stream grows.
 //! So each *lends* every other turn to the oldest, which takes along those that it reaches.
+//! Both happen within a *cohort*: a bounded number of one principal's scanning readers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_mqtt::time::MonotonicTime;
@@ -44,8 +45,8 @@ const CREDIT_MS: u64 = 12_000;
 const MANY_SCANS: usize = 16;
 /// The most messages that a core examines for one read.
 pub(super) const FULL_READ_MESSAGES: u64 = 8_192;
-/// Readers share a scan only within a block of this many consecutive IDs, which bounds its work.
-const SHARING_BLOCK: u64 = 1_024;
+/// Bounds the work of sharing a scan.
+const MAX_COHORT_READERS: usize = 1_024;
 /// With fewer other readers, separate reads cost less than one that no core filters.
 const MIN_COMPANIONS: usize = 3;
 
@@ -91,6 +92,52 @@ pub(super) struct ReadQueue {
     replays: FairQueue<Permit>,
     scans: FairQueue<Permit>,
     waiting: BTreeMap<OutletId, (Permit, Ticket)>,
+    cohorts: Cohorts,
+}
+
+/// A principal, and a number among its cohorts.
+type CohortId = (u64, u32);
+
+/// A reader stays in its cohort between its scans, so those that have met keep moving together.
+#[derive(Debug, Default)]
+struct Cohorts {
+    /// No cohort is empty.
+    members: BTreeMap<CohortId, BTreeSet<OutletId>>,
+    by_reader: BTreeMap<OutletId, CohortId>,
+}
+
+impl Cohorts {
+    /// Adds the reader to the principal's first cohort with room, unless it has one.
+    fn join(&mut self, reader: OutletId, principal: u64) {
+        if self.by_reader.contains_key(&reader) {
+            return;
+        }
+        for number in 0..u32::MAX {
+            let cohort = (principal, number);
+            let members = self.members.entry(cohort).or_default();
+            if members.len() < MAX_COHORT_READERS {
+                members.insert(reader);
+                self.by_reader.insert(reader, cohort);
+                return;
+            }
+        }
+    }
+
+    fn leave(&mut self, reader: OutletId) {
+        if let Some(cohort) = self.by_reader.remove(&reader)
+            && let Some(members) = self.members.get_mut(&cohort)
+        {
+            members.remove(&reader);
+            if members.is_empty() {
+                self.members.remove(&cohort);
+            }
+        }
+    }
+
+    /// The members of the reader's cohort, including itself.
+    fn members_with(&self, reader: OutletId) -> Option<&BTreeSet<OutletId>> {
+        self.members.get(self.by_reader.get(&reader)?)
+    }
 }
 
 impl ReadKind {
@@ -121,6 +168,7 @@ impl ReadQueue {
             replays: FairQueue::new(REPLAY_SLOTS),
             scans: FairQueue::new(SCAN_SLOTS),
             waiting: BTreeMap::new(),
+            cohorts: Cohorts::default(),
         }
     }
 
@@ -132,12 +180,22 @@ impl ReadQueue {
     }
 
     pub(super) fn push(&mut self, reader: OutletId, requester: Requester, kind: ReadKind) {
-        self.insert(Permit {
+        let permit = Permit {
             reader,
             requester,
             kind,
             loan: Loan::Due,
-        });
+        };
+        self.insert(permit);
+        if self.may_share(permit) {
+            self.cohorts.join(reader, requester.principal);
+        } else {
+            self.cohorts.leave(reader);
+        }
+    }
+
+    fn may_share(&self, permit: Permit) -> bool {
+        permit.kind == ReadKind::Scan && self.scans.waiting_of_client(permit.requester) < MANY_SCANS
     }
 
     fn insert(&mut self, permit: Permit) {
@@ -147,7 +205,13 @@ impl ReadQueue {
         assert!(previous.is_none(), "{reader:?} waits for two reads");
     }
 
+    /// Must be called when a reader needs no further read for now, even if it does not wait.
     pub(super) fn remove(&mut self, reader: OutletId) {
+        self.stop_waiting(reader);
+        self.cohorts.leave(reader);
+    }
+
+    fn stop_waiting(&mut self, reader: OutletId) {
         if let Some((permit, ticket)) = self.waiting.remove(&reader) {
             self.queue(permit.kind).remove(ticket);
         }
@@ -168,7 +232,7 @@ impl ReadQueue {
         if oldest > turn.reader {
             return None;
         }
-        self.remove(oldest);
+        self.stop_waiting(oldest);
         self.insert(Permit {
             loan: Loan::Made,
             ..turn
@@ -196,18 +260,14 @@ impl ReadQueue {
     ///
     /// This is lazy because one turn of the reactor may pop every reader, if none has room.
     pub(super) fn companions(&self, permit: Permit) -> impl Iterator<Item = OutletId> {
-        let principal = permit.requester.principal;
-        let may_share = move |other: &Permit| {
-            other.kind == ReadKind::Scan
-                && other.requester.principal == principal
-                && self.scans.waiting_of_client(other.requester) < MANY_SCANS
-        };
-        let is_shared = may_share(&permit) && self.scans.waiting(principal) >= MIN_COMPANIONS;
-        let count = if is_shared { SHARING_BLOCK } else { 0 };
-        let first = permit.reader.0 / SHARING_BLOCK * SHARING_BLOCK;
-        let block = self.waiting.range(OutletId(first)..OutletId(first + count));
-        let sharing = block.filter(move |(_, (other, _))| may_share(other));
-        sharing.map(|(id, _)| *id)
+        let has_enough = self.scans.waiting(permit.requester.principal) >= MIN_COMPANIONS;
+        let is_shared = has_enough && self.may_share(permit);
+        let cohort = self.cohorts.members_with(permit.reader);
+        let members = cohort.filter(|_| is_shared).into_iter().flatten();
+        members.copied().filter(move |id| {
+            let waiting = self.waiting.get(id);
+            waiting.is_some_and(|(other, _)| self.may_share(*other))
+        })
     }
 
     pub(super) fn finish(&mut self, permit: Permit) {
@@ -357,6 +417,17 @@ mod tests {
         }
         let permit = queue.pop(MonotonicTime::from_millis(1_000)).unwrap();
         assert_eq!(queue.companions(permit).count(), 29);
+    }
+
+    #[test]
+    fn cohorts_are_bounded_and_end_with_their_readers() {
+        let mut queue = scanning_fleet(2_048);
+        let permit = queue.pop(MonotonicTime::from_millis(1_000)).unwrap();
+        assert_eq!(queue.companions(permit).count(), MAX_COHORT_READERS - 1);
+        for number in 0..2_048 {
+            queue.remove(OutletId(number));
+        }
+        assert!(queue.cohorts.members.is_empty() && queue.cohorts.by_reader.is_empty());
     }
 
     #[test]

@@ -783,9 +783,6 @@ impl StreamHandler<'_> {
             self.advance(id, part.next);
             self.record_gap(id, missed);
             self.try_join_tail(id, part.is_at_end);
-            if self.streams.is_in_tail(id) {
-                self.streams.queue.remove(id);
-            }
         }
     }
 
@@ -837,6 +834,7 @@ impl StreamHandler<'_> {
             && reader.next.offset >= tail.next.offset
         {
             tail.insert(reader);
+            streams.queue.remove(id);
             reader.behind_at = None;
             reader.update_lag();
         }
@@ -938,6 +936,7 @@ impl StreamHandler<'_> {
     }
 
     fn block(&mut self, id: OutletId) {
+        self.streams.queue.remove(id);
         self.streams.blocked.insert(id);
         self.arm_timer();
     }
