@@ -332,12 +332,64 @@ fn member_status(shared: &Shared, group: &TopicFilter) -> MemberStatus {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::ids::Offset;
     use quorate_model::retained::QoS;
     use quorate_mqtt::packet::SubscriptionOptions;
 
     use super::*;
     use crate::runtime::fixture::Fixture;
     use crate::state::routing::Subscriber;
+
+    /// The limit after a member has been sent a whole window without acknowledging any of it, while
+    /// another member is idle.
+    fn limit_beside_an_idle_member(strategy: SharedStrategy) -> u64 {
+        let mut fixture = Fixture::new();
+        fixture.shared.config.mqtt.shared_subscription_strategy = strategy;
+        let group = TopicFilter::new("$share/g/t").unwrap();
+        let [batching, idle] = ["batching", "idle"].map(|client| fixture.session(client));
+        let shared = &fixture.shared;
+        for session in [batching, idle] {
+            let subscriber = Subscriber {
+                addr: fixture.turn.addr(session),
+                subscription_id: None,
+                options: SubscriptionOptions::from_qos(QoS::AtLeastOnce),
+                logged_since: Subscriber::LIVE,
+            };
+            let number = fixture.sessions.handle(session).number;
+            shared.router.write().subscribe(subscriber, number, &group);
+            shared.router.read().set_has_room(subscriber.addr, true);
+        }
+        let batching = fixture.turn.addr(batching);
+        shared.router.read().set_busy(batching, true);
+
+        let config = ConsumerConfig {
+            max_window: 1_000,
+            stuck_after_ms: STUCK_AFTER_WITH_AFFINITY_MS,
+        };
+        let mut consumer = GroupConsumer::new(config, AckLedger::new(|| {}), Arc::default());
+        let status = |group: &TopicFilter| member_status(shared, group);
+        let report = |consumer: &mut GroupConsumer| {
+            consumer.activate(&group, 2);
+            let source = (0, fixture.turn.reactor());
+            let revision = Revision::default();
+            let mut requests = consumer.next_requests(source, revision, placement(shared), status);
+            consumer.on_response(false, true);
+            requests.remove(0).report.unwrap().groups[0].limit
+        };
+        assert_eq!(report(&mut consumer), 1_000);
+        consumer.start_assignment(u64::MAX);
+        assert!(consumer.hold(&group, Offset::default(), 1_000, 0));
+        consumer.review(fixture.turn.now(), status);
+        report(&mut consumer)
+    }
+
+    #[test]
+    fn idle_member_does_not_stall_the_batch_of_a_member_that_its_messages_are_tied_to() {
+        let limit = limit_beside_an_idle_member;
+        assert_eq!(limit(SharedStrategy::HashTopic), 2_000);
+        assert_eq!(limit(SharedStrategy::Sticky), 2_000);
+        assert_eq!(limit(SharedStrategy::RoundRobin), 1_000);
+    }
 
     #[test]
     fn timer_is_armed_once_and_stops_when_no_group_is_left() {
