@@ -54,6 +54,19 @@ pub(crate) enum MemberStatus {
     Batching,
     /// At least one connected member has an empty queue and few unacknowledged messages.
     Ready,
+    /// Both of these, under a strategy with affinity. The ready members cannot take the messages
+    /// that are tied to the others.
+    ReadyAndBatching,
+}
+
+impl MemberStatus {
+    const fn has_ready(self) -> bool {
+        matches!(self, Self::Ready | Self::ReadyAndBatching)
+    }
+
+    const fn has_batching(self) -> bool {
+        matches!(self, Self::Batching | Self::ReadyAndBatching)
+    }
 }
 
 /// What has become of a held message.
@@ -196,12 +209,12 @@ impl GroupState {
 
     fn review(&mut self, members: MemberStatus, now: MonotonicTime, stuck_after_ms: u64) {
         self.paused_until = self.paused_until.filter(|until| now < *until);
-        let is_ready = members == MemberStatus::Ready;
+        let is_ready = members.has_ready();
         if now >= self.stuck_at {
             self.count_stuck(is_ready);
             self.stuck_at = now.plus_millis(stuck_after_ms);
         }
-        let is_batching = members == MemberStatus::Batching;
+        let is_batching = members.has_batching();
         self.is_stalled &= !is_ready && !is_batching;
         self.is_lagging &= !is_ready && !self.held.is_empty();
         let is_silent = !mem::take(&mut self.has_acked_since_review);

@@ -235,7 +235,7 @@ impl GroupHandler<'_> {
             (shard, reactor),
             self.groups.min_revision,
             placement(shared),
-            |group| member_status(shared, group),
+            |group| best_status(shared, group),
         );
         for request in requests {
             shared.log.send_group_fetch(request);
@@ -318,6 +318,20 @@ fn placement(shared: &Shared) -> Placement {
 }
 
 fn member_status(shared: &Shared, group: &TopicFilter) -> MemberStatus {
+    let status = best_status(shared, group);
+    let strategy = shared.config.mqtt.shared_subscription_strategy;
+    if status == MemberStatus::Ready
+        && strategy.has_affinity()
+        && shared.router.read().has_member_with_room(group)
+    {
+        return MemberStatus::ReadyAndBatching;
+    }
+    status
+}
+
+/// The status of the member that is most able to take a message. That is enough for a report, and
+/// rarely visits all members.
+fn best_status(shared: &Shared, group: &TopicFilter) -> MemberStatus {
     let router = shared.router.read();
     if router.has_ready_member(group) {
         MemberStatus::Ready

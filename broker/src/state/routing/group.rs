@@ -237,10 +237,13 @@ impl Group {
         members.any(|member| member.is_connected() && member.load() == 0)
     }
 
-    /// Of use only if no member is ready.
+    /// Returns whether some connected member is busy, but has been sent all its messages.
     pub(super) fn has_member_with_room(&self) -> bool {
         let mut members = self.members.iter();
-        members.any(|member| member.is_connected() && member.state.has_room.load(Ordering::Relaxed))
+        members.any(|member| {
+            let has_room = member.state.has_room.load(Ordering::Relaxed);
+            member.is_connected() && member.load() > 0 && has_room
+        })
     }
 
     pub(super) fn subscriber(&self, addr: SessionAddr) -> Option<&Subscriber> {

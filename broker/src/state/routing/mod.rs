@@ -736,7 +736,7 @@ impl Router {
         self.has_connected_member(group).then_some(group)
     }
 
-    /// Returns whether a connected local member has no queued messages, although all are busy.
+    /// Returns whether a connected local member has no queued messages, although it is busy.
     pub(crate) fn has_member_with_room(&self, filter: &TopicFilter) -> bool {
         self.group_by_filter(filter)
             .is_some_and(Group::has_member_with_room)
