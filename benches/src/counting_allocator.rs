@@ -4,6 +4,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 static LIVE_BYTES: AtomicUsize = AtomicUsize::new(0);
+static ALLOCATED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// Wraps the system allocator and counts the bytes requested and not yet freed. The system
 /// allocator's own overhead is not counted.
@@ -14,16 +15,22 @@ impl CountingAllocator {
     pub fn live_bytes() -> usize {
         LIVE_BYTES.load(Ordering::Relaxed)
     }
+
+    /// Includes the bytes that have been freed.
+    pub fn allocated_bytes() -> usize {
+        ALLOCATED_BYTES.load(Ordering::Relaxed)
+    }
 }
 
 // SAFETY: every call is forwarded unchanged to `System`, which upholds the contract. Updating the
-// counter does not touch the caller's memory.
+// counters does not touch the caller's memory.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller upholds the contract of `alloc`; the arguments are unchanged.
         let ptr = unsafe { System.alloc(layout) };
         if !ptr.is_null() {
             LIVE_BYTES.fetch_add(layout.size(), Ordering::Relaxed);
+            ALLOCATED_BYTES.fetch_add(layout.size(), Ordering::Relaxed);
         }
         ptr
     }
@@ -40,6 +47,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
         if !new_ptr.is_null() {
             LIVE_BYTES.fetch_sub(layout.size(), Ordering::Relaxed);
             LIVE_BYTES.fetch_add(new_size, Ordering::Relaxed);
+            ALLOCATED_BYTES.fetch_add(new_size, Ordering::Relaxed);
         }
         new_ptr
     }
