@@ -216,7 +216,7 @@ impl CoreTables {
         owner.filter(|owner| !self.has_ended(owner))
     }
 
-    fn has_ended(&self, owner: &Owner) -> bool {
+    pub(super) fn has_ended(&self, owner: &Owner) -> bool {
         self.ended_owners.contains(&owner.origin())
     }
 

@@ -18,7 +18,7 @@ use crate::session::reader_id::ReaderId;
 use crate::session::report::{SessionReport, SubscriptionSelector};
 use crate::session::{Cursor, PersistentSession, Subscription, is_logged, is_logged_for_group};
 use crate::state::client_scan::{self, OwnersSnapshot};
-use crate::state::clients::rows::{self, ClientSummary};
+use crate::state::clients::rows::{self, ClientSummary, SessionFields};
 use crate::state::clients::table::ClientTable;
 use crate::state::ended_readers::{EndedReader, EndedReaders};
 use crate::state::schema::Groups;
@@ -390,7 +390,9 @@ impl SessionsSnapshot {
         let sessions = self.clients.readers(filter);
         let filter = filter.clone();
         let sessions = sessions.filter_map(move |(client, since)| {
-            let session = self.session(&client)?;
+            // Retention comes here for each of the session's filters.
+            let stored = self.clients.get_part(&client, SessionFields::Positions);
+            let session = stored.session?;
             let next = self.reactor_cursors.position(&session, shard);
             let positions =
                 ReadPosition::new(next, since).with_held(&session.holds, shard, &filter);

@@ -173,14 +173,14 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         Command::ClaimSession { client, request } => tx.with_client(client, |tx, client| {
             sessions::claim_session(tx, client, request)
         }),
-        Command::Subscribe { client, request } => tx.with_client(client, |tx, client| {
+        Command::Subscribe { client, request } => tx.with_client_head(client, |tx, client| {
             sessions::subscribe(tx, client, request)
         }),
         Command::Unsubscribe {
             client,
             epoch,
             filter,
-        } => tx.with_client(client, |tx, client| {
+        } => tx.with_client_head(client, |tx, client| {
             sessions::unsubscribe(tx, client, *epoch, filter)
         }),
         Command::CommitCursors {

@@ -7,6 +7,7 @@ use crate::limits::CommandLimit;
 use crate::session::client_id::ClientId;
 use crate::state::change::Change;
 use crate::state::clients::Client;
+use crate::state::clients::rows::SessionFields;
 use crate::state::core_tables::CoreTables;
 use crate::state::notice::Notice;
 use crate::state::reply::{Rejection, Reply};
@@ -66,6 +67,22 @@ impl Transaction<'_> {
         self.core.store_client(&stored, &client);
         self.release_replaced_retained(&stored);
         result
+    }
+
+    /// Like [`Self::with_client`] for a command that leaves the main row alone, and needs only
+    /// [`SessionFields::Head`]. Its work then does not depend on the size of that row.
+    pub(super) fn with_client_head<T>(
+        &mut self,
+        id: &ClientId,
+        execute: impl FnOnce(&mut Self, &Client) -> T,
+    ) -> T {
+        let client = self.core.client_table().get_part(id, SessionFields::Head);
+        let owner = client.owner.as_ref();
+        if owner.is_some_and(|owner| self.core.has_ended(owner)) {
+            // Releasing an orphan rewrites its row.
+            return self.with_client(id, |tx, client| execute(tx, client));
+        }
+        execute(self, &client)
     }
 
     /// Removes the replaced retained messages that were kept only for the client's previous row.

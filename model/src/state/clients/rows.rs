@@ -58,6 +58,17 @@ pub(in crate::state) struct ClientSummary<'a> {
     pub(in crate::state) session_user: Option<&'a [u8]>,
 }
 
+/// How much of a session is decoded. The other fields, which can have hundreds of KB, are left
+/// empty, so only a client with `All` may be stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::state) enum SessionFields {
+    /// Those up to `sent_until`, which include the user and the cursors.
+    Head,
+    /// Also `follows` and `holds`.
+    Positions,
+    All,
+}
+
 /// What a key refers to, apart from its client.
 pub(in crate::state) enum RowKind<'a> {
     Main,
@@ -187,11 +198,15 @@ impl Client {
     }
 
     pub(in crate::state) fn decode(id: ClientId, value: &[u8]) -> Option<Self> {
+        Self::decode_part(id, value, SessionFields::All)
+    }
+
+    pub(super) fn decode_part(id: ClientId, value: &[u8], fields: SessionFields) -> Option<Self> {
         let input = &mut Reader::new(value);
         let summary = ClientSummary::read(id.as_str().as_bytes(), input)?;
         let owner = input.optional(summary.owner.is_some(), |input| read_owner(input, summary))?;
         let has_session = summary.session.is_some();
-        let session = input.optional(has_session, |input| read_session(input, summary))?;
+        let session = input.optional(has_session, |input| read_session(input, summary, fields))?;
         Some(Self { id, owner, session })
     }
 }
@@ -379,7 +394,25 @@ fn read_streams(input: &mut Reader<'_>) -> Option<Vec<StreamCursor>> {
     Some(streams)
 }
 
-fn read_session(input: &mut Reader<'_>, summary: ClientSummary<'_>) -> Option<PersistentSession> {
+fn skip_streams(input: &mut Reader<'_>) -> Option<()> {
+    for _ in 0..input.varint()?.checked_mul(4)? {
+        input.varint()?;
+    }
+    Some(())
+}
+
+fn read_reactor(input: &mut Reader<'_>) -> Option<ReactorId> {
+    Some(ReactorId {
+        origin: read_origin(input)?,
+        reactor: input.byte()?,
+    })
+}
+
+fn read_session(
+    input: &mut Reader<'_>,
+    summary: ClientSummary<'_>,
+    fields: SessionFields,
+) -> Option<PersistentSession> {
     let [
         expires,
         has_replay,
@@ -390,7 +423,7 @@ fn read_session(input: &mut Reader<'_>, summary: ClientSummary<'_>) -> Option<Pe
         has_id_range,
         has_retained_ids,
     ] = input.flags()?;
-    Some(PersistentSession {
+    let mut session = PersistentSession {
         id: summary.session?,
         user: decode_user(summary.session_user)?,
         epoch: read_epoch(input)?,
@@ -399,24 +432,43 @@ fn read_session(input: &mut Reader<'_>, summary: ClientSummary<'_>) -> Option<Pe
         expires: input.optional(expires, read_time)?,
         cursors: CompactCursors::from_bytes(input.bytes()?),
         sent_until: read_time(input)?,
-        replay: input.optional(has_replay, read_replay)?,
-        follows: input.optional(follows, |input| {
-            Some(ReactorId {
-                origin: read_origin(input)?,
-                reactor: input.byte()?,
-            })
-        })?,
-        streams: input
-            .optional(has_streams, read_streams)?
-            .unwrap_or_default(),
-        holds: input.optional(has_holds, read_holds)?.unwrap_or_default(),
-        id_range: IdRange::new(input.optional(has_id_range, Reader::byte)?.unwrap_or(0)),
-        retained_ids: input
-            .optional(has_retained_ids, read_packet_ids)?
-            .unwrap_or_default(),
-        login: read_login(input)?,
+        replay: None,
+        follows: None,
+        streams: Vec::new(),
+        holds: Vec::new(),
+        id_range: IdRange::default(),
+        retained_ids: Vec::new(),
+        login: LoginRights::default(),
         is_rolled_back,
-    })
+    };
+    match fields {
+        SessionFields::Head => {}
+        SessionFields::Positions => {
+            input.optional(has_replay, skip_replay)?;
+            session.follows = input.optional(follows, read_reactor)?;
+            if has_holds {
+                input.optional(has_streams, skip_streams)?;
+                session.holds = read_holds(input)?;
+            }
+        }
+        SessionFields::All => {
+            session.replay = input.optional(has_replay, read_replay)?;
+            session.follows = input.optional(follows, read_reactor)?;
+            if has_streams {
+                session.streams = read_streams(input)?;
+            }
+            if has_holds {
+                session.holds = read_holds(input)?;
+            }
+            session.id_range =
+                IdRange::new(input.optional(has_id_range, Reader::byte)?.unwrap_or(0));
+            if has_retained_ids {
+                session.retained_ids = read_packet_ids(input)?;
+            }
+            session.login = read_login(input)?;
+        }
+    }
+    Some(session)
 }
 
 fn write_replay(out: &mut Writer, replay: &ReplayCheckpoint) {
@@ -468,6 +520,26 @@ fn read_replay(input: &mut Reader<'_>) -> Option<Box<ReplayCheckpoint>> {
         messages,
         position,
     }))
+}
+
+/// Passes what `read_replay` would read, without visiting its topics.
+fn skip_replay(input: &mut Reader<'_>) -> Option<()> {
+    let _cursor = input.bytes()?;
+    for _ in 0..input.varint()? {
+        let _flags = input.byte()?;
+        let _topic = input.bytes()?;
+        let _revision = input.varint()?;
+        let _qos = input.byte()?;
+        let _subscription_id = input.varint()?;
+    }
+    let [has_position] = input.flags()?;
+    if has_position {
+        let [has_last_topic] = input.flags()?;
+        let _requested_at = input.varint()?;
+        let _filter = input.bytes()?;
+        let _last_topic = input.optional(has_last_topic, Reader::bytes)?;
+    }
+    Some(())
 }
 
 /// Starts with `Will::bytes`, so that the size of a will can be read without copying it.

@@ -4,7 +4,7 @@ use std::mem;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::rows::{self, Client, ClientSummary, TERMINATOR};
+use super::rows::{self, Client, ClientSummary, SessionFields, TERMINATOR};
 use crate::access::UserName;
 use crate::ids::{Digest, Origin, Revision, TenantId, Timestamp};
 use crate::packed::encoding::{Reader, Writer, well_formed};
@@ -162,11 +162,22 @@ fn reader_value(filter: &TopicFilter, subscription: PersistentSubscription) -> O
     is_logged(filter, subscription.params).then_some(value)
 }
 
+/// Whether skipping the other fields of `value`, the client's row, finds its positions.
+fn decodes_positions(value: &[u8], client: &Client) -> bool {
+    let part = Client::decode_part(client.id.clone(), value, SessionFields::Positions);
+    let both = well_formed(part).session.zip(client.session.as_ref());
+    both.is_none_or(|(part, all)| part.follows == all.follows && part.holds == all.holds)
+}
+
 /// Reading by client ID.
 impl ClientTable {
     pub(in crate::state) fn get(&self, id: &ClientId) -> Client {
+        self.get_part(id, SessionFields::All)
+    }
+
+    pub(in crate::state) fn get_part(&self, id: &ClientId, fields: SessionFields) -> Client {
         match self.rows.map().get(&rows::main_key(id)) {
-            Some(value) => well_formed(Client::decode(id.clone(), value)),
+            Some(value) => well_formed(Client::decode_part(id.clone(), value, fields)),
             None => Client::without_row(id.clone()),
         }
     }
@@ -375,6 +386,7 @@ impl ClientTable {
         let value = new.encode();
         if let Some(value) = &value {
             debug_assert_eq!(Client::decode(new.id.clone(), value).as_ref(), Some(new));
+            debug_assert!(decodes_positions(value, new));
         }
         self.rows.set(&rows::main_key(&new.id), value.as_deref());
         for (index, key_of) in MAIN_ROW_INDEXES {
