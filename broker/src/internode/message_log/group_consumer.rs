@@ -54,8 +54,8 @@ pub(crate) enum MemberStatus {
     Batching,
     /// At least one connected member has an empty queue and few unacknowledged messages.
     Ready,
-    /// Both of these, under a strategy with affinity. The ready members cannot take the messages
-    /// that are tied to the others.
+    /// One member is `Ready` and another `Batching`, under a strategy with affinity. The first
+    /// cannot take the messages that are tied to the second.
     ReadyAndBatching,
 }
 

@@ -317,6 +317,7 @@ fn placement(shared: &Shared) -> Placement {
     }
 }
 
+/// Like [`best_status`], but also finds a member that collects a batch beside a ready one.
 fn member_status(shared: &Shared, group: &TopicFilter) -> MemberStatus {
     let status = best_status(shared, group);
     let strategy = shared.config.mqtt.shared_subscription_strategy;
