@@ -409,7 +409,8 @@ impl SessionsSnapshot {
     ) -> Box<dyn Iterator<Item = (TopicFilter, ReadPosition)> + Send + 'a> {
         match reader {
             ReaderId::Session(client) => {
-                let Some(session) = self.session(client) else {
+                let stored = self.clients.get_part(client, SessionFields::Positions);
+                let Some(session) = stored.session else {
                     return Box::new(iter::empty());
                 };
                 let next = self.reactor_cursors.position(&session, shard);
