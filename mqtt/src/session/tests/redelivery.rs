@@ -129,6 +129,24 @@ fn qos0_is_not_retransmitted() {
 }
 
 #[test]
+fn qos0_waits_for_retransmissions_on_its_topic_and_stays_in_order() {
+    let mut client = v5().open();
+    client.deliver_all(&["a", "b", "c"], 1);
+    assert_eq!(
+        client.reconnect_with(|connect| connect.receive_maximum = 1.try_into().ok()),
+        "PUBLISH a q1 #1 dup"
+    );
+    assert_eq!(client.deliver("a", 0), "PUBLISH a q0");
+    assert_eq!(client.deliver_all(&["b", "d"], 0), "queued; queued");
+    assert_eq!(
+        client.puback(1),
+        "PUBLISH b q1 #2 dup; PUBLISH b q0; PUBLISH d q0"
+    );
+    assert_eq!(client.deliver_all(&["b", "c"], 0), "PUBLISH b q0; queued");
+    assert_eq!(client.puback(2), "PUBLISH c q1 #3 dup; PUBLISH c q0");
+}
+
+#[test]
 fn packet_ids_in_use_are_not_reassigned() {
     let mut client = v5().open();
     client.deliver_all(&["a", "b"], 1);
