@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use quorate_model::retained::QoS;
+use quorate_model::stable_hash::stable_hash;
 use quorate_model::topic::filter::TopicFilter;
 
 use super::lease::DeliveryLease;
@@ -204,6 +205,11 @@ pub struct Redispatch {
     pub message: Arc<Message>,
 }
 
+/// A collision only makes a message wait.
+pub(super) fn topic_hash(topic: &str) -> u64 {
+    stable_hash(0, topic.as_bytes())
+}
+
 impl OutboundMessage {
     /// Copies the delivery's options. The message itself is stored only if `store_message` is set.
     pub(super) fn new(delivery: &Delivery<'_>, store_message: bool) -> Self {
@@ -258,6 +264,13 @@ impl OutboundMessage {
 
     pub(super) const fn log_position(&self) -> Option<LogPosition> {
         self.source.log_position()
+    }
+
+    /// The hash of the topic on which unreliable messages must not overtake this one. `None` for a
+    /// message of a stream or work queue, which has no order with live ones.
+    pub(super) fn leading_topic(&self) -> Option<u64> {
+        let message = self.message.as_ref()?;
+        (!self.source.is_object()).then(|| topic_hash(message.topic()))
     }
 
     pub(super) fn job_lease(&self) -> Option<&DeliveryLease> {

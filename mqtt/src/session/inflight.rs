@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_model::session::id_range::IdRange;
 
-use super::delivery::{DeliverySource, OutboundMessage};
+use super::delivery::{DeliverySource, OutboundMessage, topic_hash};
 use super::log_progress::LogPosition;
 use crate::packet_id::PacketId;
 
@@ -81,6 +81,9 @@ pub(super) struct Inflight {
     sequential_count: usize,
     /// Each entry's [`Entry::substitution`].
     substitutions: BTreeSet<(PacketId, PacketId)>,
+    /// By topic hash, the `seq` of the last message to be retransmitted on this connection. Built
+    /// on demand.
+    retransmitted_topics: Option<BTreeMap<u64, u64>>,
 }
 
 impl Inflight {
@@ -95,6 +98,7 @@ impl Inflight {
             next_id: PacketId::FIRST,
             sequential_count: 0,
             substitutions: BTreeSet::new(),
+            retransmitted_topics: None,
         }
     }
 
@@ -215,6 +219,24 @@ impl Inflight {
         self.entries.get(self.sent_count)
     }
 
+    /// Whether a message on `topic` may still await retransmission.
+    #[inline]
+    pub(super) fn has_unsent_on(&mut self, topic: &str) -> bool {
+        let Some(next_seq) = self.next_unsent().map(|next| next.seq) else {
+            self.retransmitted_topics = None;
+            return false;
+        };
+        let topics = self.retransmitted_topics.get_or_insert_with(|| {
+            let mut topics = BTreeMap::new();
+            for entry in self.entries.iter().skip(self.sent_count) {
+                topics.extend(entry.outbound.leading_topic().map(|hash| (hash, entry.seq)));
+            }
+            topics
+        });
+        let last_seq = topics.get(&topic_hash(topic));
+        last_seq.is_some_and(|last_seq| *last_seq >= next_seq)
+    }
+
     /// Marks the entry returned by `next_unsent` as retransmitted.
     pub(super) fn mark_sent(&mut self) {
         let entry = &mut self.entries[self.sent_count];
@@ -293,6 +315,7 @@ impl Inflight {
     /// been returned to their groups.
     pub(super) fn disconnect(&mut self) {
         self.sent_count = 0;
+        self.retransmitted_topics = None;
         self.take_unless(|entry| !entry.outbound.is_returned_to_group());
         self.quota_used = 0;
         for entry in &mut self.entries {

@@ -190,8 +190,10 @@ impl Outbound {
                     self.flush_unreliable(sender);
                     !self.queue.has_unreliable()
                 } else {
+                    let topic = delivery.message.topic;
                     !self.queue.has_unreliable()
-                        && self.queue.leader(delivery.message.topic).is_none()
+                        && self.queue.leader(topic).is_none()
+                        && !self.inflight.has_unsent_on(topic)
                 };
                 is_next_in_order && sender.outbox.has_room()
             }
@@ -649,11 +651,18 @@ impl Outbound {
     /// QoS 0 must flow during an outage, so it does not wait for a message that needs the lease.
     fn flush_unreliable(&mut self, sender: &mut SendContext<'_, impl Outbox>) {
         while sender.outbox.has_room()
-            && (sender.is_fenced || !self.queue.awaits_leader())
+            && (sender.is_fenced || !self.is_unreliable_blocked())
             && let Some(outbound) = self.queue.pop_unreliable()
         {
             self.send_queued(outbound, sender);
         }
+    }
+
+    /// Whether the next unreliable message must follow one on its topic that has yet to be sent on
+    /// this connection.
+    fn is_unreliable_blocked(&mut self) -> bool {
+        let topic = self.queue.next_unreliable_topic();
+        self.queue.awaits_leader() || topic.is_some_and(|topic| self.inflight.has_unsent_on(topic))
     }
 
     fn retransmit(&mut self, sender: &mut SendContext<'_, impl Outbox>) {

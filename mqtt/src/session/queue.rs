@@ -5,9 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate_model::stable_hash::stable_hash;
-
-use super::delivery::OutboundMessage;
+use super::delivery::{OutboundMessage, topic_hash};
 use super::lease::DeliveryLease;
 use crate::limits::Limits;
 use crate::time::MonotonicTime;
@@ -122,6 +120,11 @@ impl Queue {
             leaders
         });
         leaders.get(&topic_hash(topic)).copied()
+    }
+
+    pub(super) fn next_unreliable_topic(&self) -> Option<&str> {
+        let next = self.unreliable.messages.front()?;
+        Some(next.message.as_ref()?.topic())
     }
 
     /// Whether the next unreliable message must wait for a reliable one.
@@ -288,15 +291,8 @@ impl SubQueue {
     }
 }
 
-/// `None` for a message of a stream or work queue, which has no order with live ones.
 fn leader_entry(outbound: &OutboundMessage) -> Option<(u64, u64)> {
-    let message = outbound.message.as_ref()?;
-    (!outbound.source.is_object()).then(|| (topic_hash(message.topic()), outbound.turn))
-}
-
-/// A collision only makes a message wait.
-fn topic_hash(topic: &str) -> u64 {
-    stable_hash(0, topic.as_bytes())
+    Some((outbound.leading_topic()?, outbound.turn))
 }
 
 /// Whether a message of `size` bytes fits into a queue with the given contents. An empty queue
