@@ -17,7 +17,7 @@ use quorate_mqtt::version::Version;
 
 use crate::support::users::{broker_with_principals, connect_as, mosquitto_hash};
 use crate::support::{
-    Client, TestBroker, message, persistent_connect, tenants, to_packet_id, wait_until,
+    Client, TestBroker, encode_all, message, persistent_connect, tenants, to_packet_id, wait_until,
 };
 
 fn broker_with_log() -> TestBroker {
@@ -368,6 +368,24 @@ fn qos_2_message_is_not_logged_if_the_cluster_refuses_to_retain_it() {
     let logged = broker.control_plane.log.messages();
     let topics: Vec<&str> = logged.messages().map(|logged| logged.topic).collect();
     assert_eq!(topics, ["a", "c"].map(tenants::stored));
+}
+
+/// A retransmission that the log has is taken for retained. The later message must not overtake it.
+#[test]
+fn qos_2_message_is_not_logged_unless_it_is_known_to_be_retained() {
+    let broker = broker_with_log();
+    let _subscriber = broker.watcher("#");
+    let mut publisher = broker.connect(&persistent_connect(Version::V5, "publisher"));
+    let mut retained = message("a", QoS::ExactlyOnce, b"x");
+    retained.retain = true;
+    let mut later = message("b", QoS::ExactlyOnce, b"x");
+    later.packet_id = Some(to_packet_id(2));
+    let packets = [retained, later].map(Packet::Publish);
+    broker.control_plane.set_unavailable(true);
+    publisher.send_bytes(&encode_all(Version::V5, &packets));
+    publisher.expect_disconnect(ReasonCode::ServerBusy);
+    broker.control_plane.set_unavailable(false);
+    assert!(broker.control_plane.log.messages().is_empty());
 }
 
 #[test]

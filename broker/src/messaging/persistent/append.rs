@@ -177,6 +177,19 @@ impl LogEntry {
         }
     }
 
+    /// `None` unless this is a message whose packet ID the log will remember.
+    const fn append_with_id(&self) -> Option<&Append> {
+        match self {
+            Self::Message { append, .. } if append.source.id.is_some() => Some(append),
+            _ => None,
+        }
+    }
+
+    fn discard(&mut self) {
+        let message_bytes = self.message_bytes();
+        *self = Self::Discarded { message_bytes };
+    }
+
     fn message_bytes(&self) -> usize {
         match self {
             Self::Message {
@@ -229,8 +242,7 @@ impl AppendQueue {
                 && append.source.session.is_some()
             {
                 waiters.push(LogWaiter::Message(ack_id));
-                let message_bytes = queued.entry.message_bytes();
-                queued.entry = LogEntry::Discarded { message_bytes };
+                queued.entry.discard();
             }
         }
     }
@@ -302,18 +314,36 @@ impl Appender {
         AppendSlot { shard, sequence }
     }
 
-    /// Discards a refused message if the log would remember its packet ID. The client may reuse
-    /// that ID as soon as it is refused, and this node could fail before it has released the ID.
-    pub(crate) fn discard_if_has_publish_id(&mut self, slot: AppendSlot) {
-        let Some(queued) = self.queue(slot.shard).get_mut(slot.sequence) else {
-            return;
-        };
-        if let LogEntry::Message { append, .. } = &queued.entry
-            && append.source.id.is_some()
-        {
-            let message_bytes = queued.entry.message_bytes();
-            queued.entry = LogEntry::Discarded { message_bytes };
+    /// Discards a message that may not have been retained, if the log would remember its packet ID.
+    /// A lookup would take it for retained. After a refusal, the client may also reuse that ID at
+    /// once, and this node could fail before it has released the ID. Returns the session whose
+    /// message was discarded.
+    pub(crate) fn discard_if_has_publish_id(&mut self, slot: AppendSlot) -> Option<SessionHandle> {
+        let queued = self.queue(slot.shard).get_mut(slot.sequence)?;
+        let session = queued.entry.append_with_id()?.source.session;
+        queued.entry.discard();
+        session
+    }
+
+    /// Discards the session's QoS 2 messages behind `slot`, which would overtake the retransmission
+    /// of that one. Returns their acks, which the caller must fail.
+    pub(crate) fn discard_later(
+        &mut self,
+        slot: AppendSlot,
+        session: SessionHandle,
+    ) -> Vec<PendingAckId> {
+        let queue = self.queue(slot.shard);
+        let position = (slot.sequence - queue.front_sequence) as usize;
+        let mut ack_ids = Vec::new();
+        for queued in queue.entries.iter_mut().skip(position + 1) {
+            if let Some(append) = queued.entry.append_with_id()
+                && append.source.session == Some(session)
+            {
+                ack_ids.extend(append.ack_id);
+                queued.entry.discard();
+            }
         }
+        ack_ids
     }
 }
 

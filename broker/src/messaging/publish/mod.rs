@@ -822,11 +822,21 @@ impl PublishHandler<'_> {
 
     /// Unblocks a log append that was waiting for its retain command to finish.
     pub(crate) fn unblock_append(&mut self, slot: AppendSlot, reply: Option<&Reply>) {
-        if matches!(reply, Some(Reply::Rejected(_))) {
-            self.appender.discard_if_has_publish_id(slot);
+        let mut failed = Vec::new();
+        match reply {
+            Some(Reply::Rejected(_)) => _ = self.appender.discard_if_has_publish_id(slot),
+            Some(_) => {}
+            None => {
+                if let Some(session) = self.appender.discard_if_has_publish_id(slot) {
+                    failed = self.appender.discard_later(slot, session);
+                }
+            }
         }
         handler!(self => AppendHandler { shared, turn, connections, sessions, appender })
             .unblock(slot, self.forwarder);
+        for ack_id in failed {
+            self.fail(ack_id);
+        }
     }
 
     /// Completes a publish whose retain command has finished. `reply` is `None` if the outcome is

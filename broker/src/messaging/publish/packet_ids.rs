@@ -81,14 +81,15 @@ impl PublishHandler<'_> {
         origin: &PublishOrigin,
         router: &Router,
     ) -> Vec<u8> {
-        if !origin.has_dup_flag || !origin.is_persistent || message.meta.qos != QoS::ExactlyOnce {
+        let may_be_stored =
+            origin.has_dup_flag && origin.is_persistent && message.meta.qos == QoS::ExactlyOnce;
+        let Some(session) = origin.session.filter(|_| may_be_stored) else {
             return Vec::new();
-        }
+        };
         if origin.due.is_some() {
             return Vec::from_iter(self.shared.log.number_of(ObjectShard::FIRST));
         }
-        // A message is appended even if the outcome of its retain command is unknown.
-        if message.meta.retain {
+        if message.meta.retain && !self.appends_only_if_retained() {
             return Vec::new();
         }
         let mut destinations = self
@@ -107,16 +108,26 @@ impl PublishHandler<'_> {
         };
         let partitions = selection.partitions.iter();
         let shards = partitions.map(|partition| self.shared.log.number_of(partition.shard));
-        let Some(shards) = shards.collect::<Option<BTreeSet<u8>>>() else {
+        let Some(mut shards) = shards.collect::<Option<BTreeSet<u8>>>() else {
             return Vec::new();
         };
-        let mut shards = Vec::from_iter(shards);
+        let ack_token = origin.publisher.map(|publisher| publisher.ack_token);
+        let handler = self.append_handler();
+        // The selection leaves out the objects in which a probe has found the message.
+        let probed = handler.probed(session, ack_token);
+        shards.extend(probed.into_iter().map(|(shard, _)| shard));
         if destinations.log_revision.is_some() {
-            let ack_token = origin.publisher.map(|publisher| publisher.ack_token);
-            let handler = self.append_handler();
             shards.extend(handler.shard(message.meta.publisher, origin.session, ack_token));
         }
-        shards
+        Vec::from_iter(shards)
+    }
+
+    /// A node on 0.3 appends a message even if the outcome of its retain command is unknown.
+    fn appends_only_if_retained(&self) -> bool {
+        let mut version = 0;
+        let control = &self.shared.control;
+        control.view(&mut |view| version = view.cluster_version());
+        version >= 4
     }
 
     /// Returns whether the refusal now waits for a lookup in `shards`. One that closes the

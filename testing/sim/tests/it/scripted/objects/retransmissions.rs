@@ -20,7 +20,7 @@ fn retransmission(packet_id: u8, payload: &[u8]) -> Publish<'_> {
 }
 
 /// Fills a new queue with one message, whose publisher leaves machine 2 without sending a PUBREL.
-fn fill_queue(sim: &Script) -> ObjectId {
+fn fill_queue(sim: &Script, retain: bool) -> ObjectId {
     let small = ObjectSpec {
         max_bytes: LARGE.len() as u64,
         ..spec(ObjectKind::Queue, "q")
@@ -28,6 +28,7 @@ fn fill_queue(sim: &Script) -> ObjectId {
     let queue = create(sim, "q", small);
     let first = Publish {
         duplicate: false,
+        retain,
         ..retransmission(PACKET_ID, LARGE)
     };
     let mut publisher = sim.connect_persistent(2, "publisher");
@@ -55,7 +56,7 @@ fn retransmit_successfully(sim: &Script, machine: u64) -> Client {
 fn full_queue_refuses_only_the_retransmissions_that_it_has_not_stored() {
     run(cluster(1, 2), |sim| {
         let mut subscriber = sim.subscribed(2, "subscriber", "q/a");
-        let queue = fill_queue(sim);
+        let queue = fill_queue(sim, false);
         subscriber.expect_and_ack("q/a", LARGE);
         retransmit_successfully(sim, 3);
 
@@ -77,9 +78,23 @@ fn full_queue_refuses_only_the_retransmissions_that_it_has_not_stored() {
 }
 
 #[test]
+fn full_queue_does_not_refuse_a_retained_retransmission_that_it_has_stored() {
+    run(cluster(1, 2), |sim| {
+        let queue = fill_queue(sim, true);
+        let retained = Publish {
+            retain: true,
+            ..retransmission(PACKET_ID, LARGE)
+        };
+        let mut publisher = sim.connect_persistent(3, "publisher");
+        assert_eq!(publisher.publish_for_reason(&retained), ReasonCode::Success);
+        assert_eq!(stats(sim, queue).appended, 1);
+    });
+}
+
+#[test]
 fn retransmission_with_one_of_its_two_copies_is_refused_and_frees_its_packet_id() {
     run(cluster(1, 2), |sim| {
-        fill_queue(sim);
+        fill_queue(sim, false);
         // The session shard has no copy for this subscriber, as if that append had been lost.
         let _subscriber = sim.subscribed(2, "subscriber", "q/a");
         let mut publisher = sim.connect_persistent(3, "publisher");
