@@ -97,3 +97,16 @@ def test_creation_needs_only_one_node_that_can_reach_the_target(rig, proxies):
             assert sink.assigned_node() is node
             rig.deliver(sink, "x")
             sink.delete()
+
+
+def test_worker_leaves_a_node_whose_requests_are_refused(rig, proxies):
+    sink = create(rig)
+    sink.wait_for_worker(state="running")
+    refusing = proxies.pop(sink.assigned_node())
+    refusing.respond = lambda _request: (403, {})
+    rig.publish(*numbered(10))
+    # It first fails for a minute.
+    sink.wait_drained(60 + TIMEOUT)
+    [(node, proxy)] = proxies.items()
+    assert sink.assigned_node() is node
+    assert delivered(proxy) == numbered(10)
