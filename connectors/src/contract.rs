@@ -41,6 +41,11 @@ pub trait Sink: Send + Sync {
     /// temporarily.
     fn send<'a>(&'a self, request: &'a [&'a Delivery<'a>]) -> Sending<'a>;
 
+    /// Whether a rejection can mean that the target denies access to this node's address.
+    fn may_deny_by_rejecting(&self) -> bool {
+        false
+    }
+
     /// `None` unless the target keeps the latest event of each client, and can be read.
     fn presence_table(&self) -> Attempt<'_, Option<Box<dyn PresenceTable + '_>>> {
         Box::pin(async { Ok(None) })
@@ -125,6 +130,8 @@ pub struct SendError {
     pub retry_after: Duration,
     /// The server may limit the rate of requests, and has not said how long to wait.
     pub needs_pacing: bool,
+    /// The server or a proxy denies access, perhaps only to this node's address.
+    pub is_denial: bool,
 }
 
 impl SendError {
@@ -134,6 +141,7 @@ impl SendError {
             reason: reason.to_string(),
             retry_after: Duration::ZERO,
             needs_pacing: false,
+            is_denial: false,
         }
     }
 }

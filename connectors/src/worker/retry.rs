@@ -37,6 +37,8 @@ pub enum State {
 pub struct Status {
     pub state: State,
     pub last_error: Option<(Instant, String)>,
+    /// While it is failing: the latest failure may be a denial of access to this node.
+    pub is_refused: bool,
     pub delivered: u64,
     pub skipped: u64,
     pub rejected: u64,
@@ -128,9 +130,13 @@ impl Retrier {
         self.record_error(reason, "has discarded a message");
     }
 
-    /// Waits until the next attempt is due, or the worker is to stop.
     pub(super) async fn on_failure(&mut self, error: Unavailable) {
         self.record_failure(&error.reason);
+        self.back_off().await;
+    }
+
+    /// Waits until the next attempt is due, or the worker is to stop.
+    pub(super) async fn back_off(&mut self) {
         let pause = self.next_backoff();
         self.stop.run_until_cancelled(sleep(pause)).await;
     }
@@ -150,11 +156,21 @@ impl Retrier {
         self.record_error(reason, "has failed to deliver some messages; will retry");
     }
 
+    /// For a failure that may be a denial of access to this node.
+    pub(super) fn record_refusal(&mut self, reason: &str) {
+        self.set_failing(reason, true);
+    }
+
     pub(super) fn record_failure(&mut self, reason: &str) {
+        self.set_failing(reason, false);
+    }
+
+    fn set_failing(&mut self, reason: &str, is_refused: bool) {
         let is_logged = self.record_error(reason, "has failed; will retry");
         self.must_log_recovery |= is_logged;
         let mut status = self.status();
         status.failures += 1;
+        status.is_refused = is_refused;
         if !matches!(status.state, State::Failing(_)) {
             status.state = State::Failing(Instant::now());
         }

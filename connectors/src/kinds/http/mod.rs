@@ -87,6 +87,8 @@ const MAX_HEADERS: usize = 1_000;
 /// A response's body is read only for the error message, and to reuse the connection.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 const RESPONSE_BODY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The responses with which a server or proxy keeps out an address.
+const DENIALS: [u16; 4] = [401, 403, 407, 451];
 /// Limits `Retry-After`.
 const MAX_PAUSE: Duration = Duration::from_secs(3_600);
 
@@ -321,6 +323,11 @@ impl Sink for HttpSink {
             }
         })
     }
+
+    fn may_deny_by_rejecting(&self) -> bool {
+        let mut rejections = self.rejections.iter();
+        rejections.any(|status| DENIALS.contains(&status.as_u16()))
+    }
 }
 
 impl HttpSink {
@@ -447,6 +454,7 @@ impl HttpSink {
             reason,
             retry_after: pause.min(MAX_PAUSE),
             needs_pacing: fault == Fault::Overloaded && pause.is_zero(),
+            is_denial: DENIALS.contains(&status.as_u16()),
         })
     }
 }

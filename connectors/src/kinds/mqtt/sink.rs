@@ -104,6 +104,10 @@ impl Sink for MqttSink<'_> {
         limits
     }
 
+    fn may_deny_by_rejecting(&self) -> bool {
+        true
+    }
+
     fn connect(&self) -> Attempt<'_, ()> {
         Box::pin(async { self.link().connect().await.map(drop) })
     }

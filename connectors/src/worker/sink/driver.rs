@@ -19,7 +19,7 @@ use super::outcomes::Outcomes;
 use super::reader::SinkReader;
 use super::scheduler::{Next, Request, Response, Scheduler};
 use super::window::Loaded;
-use crate::contract::{Fault, Order, Outcome, Sink, Unavailable};
+use crate::contract::{Fault, Order, Outcome, SendError, Sink, Unavailable};
 use crate::settings::{BATCH_DELAY, InvalidSetting, TIMEOUT};
 use crate::worker::retry::{Retrier, State, sanitize, within};
 use crate::worker::sink_log::{CHECKPOINT_INTERVAL, WindowShare, cursor_only, rewinds};
@@ -130,12 +130,22 @@ pub(in crate::worker) async fn run(
         timeout: reader.settings.duration(TIMEOUT)?,
         batch_delay: reader.settings.duration(BATCH_DELAY)?,
     };
+    if sink.may_deny_by_rejecting() && has_just_moved(reader) {
+        driver.scheduler.distrust_rejections();
+    }
     let work = async {
         driver.deliver().await;
         driver.stop().await;
     };
     reader.effort.run(Box::pin(work)).await;
     Ok(())
+}
+
+fn has_just_moved(reader: SinkReader<'_>) -> bool {
+    let mut relocation = None;
+    let host = reader.host;
+    host.view(&mut |view| relocation = view.catalog().relocation(reader.object.id).copied());
+    relocation.is_some_and(|relocation| relocation.is_recent(host.cluster_time()))
 }
 
 impl<'a> Driver<'a> {
@@ -485,7 +495,11 @@ impl<'a> Driver<'a> {
             .on_response(id, request, response, random, Instant::now())
         {
             Some(error) if self.scheduler.is_failing() || error.fault == Fault::Unavailable => {
-                self.retrier.record_failure(&error.reason);
+                if self.is_refusal(&error) {
+                    self.retrier.record_refusal(&error.reason);
+                } else {
+                    self.retrier.record_failure(&error.reason);
+                }
                 self.start_survey();
             }
             Some(error) => self.retrier.record_isolated_failure(&error.reason),
@@ -494,6 +508,14 @@ impl<'a> Driver<'a> {
         }
         let settled = self.scheduler.take_settled();
         self.record(settled);
+    }
+
+    /// An outage is none, because moves would only repeat requests. Nor is a request for a pause,
+    /// which a new worker would not know of.
+    fn is_refusal(&self, error: &SendError) -> bool {
+        let is_rejection = error.fault == Fault::Rejected;
+        let may_be_denial = error.is_denial || (is_rejection && self.sink.may_deny_by_rejecting());
+        may_be_denial && error.retry_after.is_zero()
     }
 
     fn record(&mut self, settled: Vec<(Loaded, Outcome)>) {

@@ -81,6 +81,9 @@ pub(super) struct Health {
     proven: Vec<Option<u64>>,
     /// The publisher of the latest dead letter, until a retry of one of its messages succeeds.
     offender: Option<u64>,
+    /// False from a relocation until the first success. Otherwise each move of a sink whose target
+    /// rejects everything would make new dead letters.
+    trusts_rejections: bool,
 }
 
 /// A bypass goes on until it has reached both limits.
@@ -130,7 +133,12 @@ impl Health {
             flakiness: 0.0,
             proven: vec![None; PROVEN_SLOTS],
             offender: None,
+            trusts_rejections: true,
         }
+    }
+
+    pub(super) const fn distrust_rejections(&mut self) {
+        self.trusts_rejections = false;
     }
 
     pub(super) const fn is_failing(&self) -> bool {
@@ -168,6 +176,7 @@ impl Health {
     }
 
     pub(super) fn on_success(&mut self, attempt: AttemptId, history: History, publisher: u64) {
+        self.trusts_rejections = true;
         self.proven[slot(publisher)] = Some(publisher);
         if history.failures > 0 && self.is_offender(publisher) {
             self.offender = None;
@@ -298,7 +307,7 @@ impl Health {
         let needed = self.needed_strikes();
         match error.fault {
             Fault::Invalid => true,
-            Fault::Rejected => history.strikes > 0 || !self.is_down(),
+            Fault::Rejected => history.strikes > 0 || (self.trusts_rejections && !self.is_down()),
             _ if !error.retry_after.is_zero() => false,
             Fault::Ambiguous | Fault::Stalled => history.strikes >= needed,
             Fault::Overloaded => history.strikes >= OVERLOAD_PATIENCE * needed,

@@ -209,6 +209,11 @@ impl Scheduler {
         &self.concurrency
     }
 
+    /// No rejection makes a dead letter until a request has succeeded.
+    pub(super) const fn distrust_rejections(&mut self) {
+        self.health.distrust_rejections();
+    }
+
     pub(super) fn retrying(&self) -> usize {
         self.backing_off.len()
     }

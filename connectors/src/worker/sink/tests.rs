@@ -8,8 +8,10 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::cluster::{Cluster, ClusterName};
-use quorate_model::ids::{ClusterId, ObjectId, Offset, TenantId, Timestamp};
-use quorate_model::object::{ConnectorSpec, Object, ObjectKind, ObjectName, ObjectSpec, Options};
+use quorate_model::ids::{ClusterId, NodeId, ObjectId, Offset, TenantId, Timestamp};
+use quorate_model::object::{
+    CatalogChange, ConnectorSpec, Object, ObjectKind, ObjectName, ObjectSpec, Options, Relocation,
+};
 use quorate_model::stable_hash::{AddressHash, stable_hash};
 use quorate_model::state::change::Change;
 use quorate_model::state::view::ClusterView;
@@ -177,6 +179,10 @@ impl Sink for Rig {
             order: Order::PerPublisher,
             timeout_fault: Fault::Stalled,
         }
+    }
+
+    fn may_deny_by_rejecting(&self) -> bool {
+        true
     }
 
     fn connect(&self) -> Attempt<'_, ()> {
@@ -800,6 +806,31 @@ async fn messages_of_a_few_publishers_wait_while_all_are_rejected() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn relocated_worker_believes_rejections_only_after_a_success() {
+    let rig = Rig::new(SINGLE);
+    let relocation = Relocation {
+        from: NodeId::new(1),
+        to: NodeId::new(2),
+        time: Timestamp::default(),
+    };
+    let change = CatalogChange::Relocated(ObjectId::new(1), relocation);
+    let change = Change::Catalog(Box::new(change));
+    rig.host.view.lock().as_mut().unwrap().apply_change(&change);
+    rig.set(Mood::Broken(Fault::Rejected));
+    rig.publish(20, 20, GOOD);
+    rig.run(async {
+        wait(60).await;
+        assert_eq!(rig.totals(), (0, 0));
+        rig.set(Mood::Healthy);
+        rig.drain_within(15).await;
+        rig.publish(1, 1, REJECTED);
+        rig.drain_within(5).await;
+    })
+    .await;
+    assert_eq!(rig.totals(), (20, 1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn messages_wait_while_everything_fails() {
     for setup in [SINGLE, BATCHED] {
         for (fault, publishers) in [
@@ -819,6 +850,7 @@ async fn messages_wait_while_everything_fails() {
                     matches!(rig.status.lock().state, State::Failing(_)),
                     "{fault:?}"
                 );
+                assert_eq!(rig.status.lock().is_refused, fault == Fault::Rejected);
                 assert!(rig.target.lock().requests < 400, "{fault:?}");
                 rig.set(Mood::Healthy);
                 rig.drain_within(15).await;

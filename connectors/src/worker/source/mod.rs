@@ -101,7 +101,8 @@ impl<'a> SourceWorker<'a> {
     async fn consume_until_stopped(&mut self) {
         while !self.settings.is_stopping() {
             if let Err(error) = self.consume().await {
-                self.retrier.on_failure(error).await;
+                self.retrier.record_refusal(&error.reason);
+                self.retrier.back_off().await;
             }
         }
     }

@@ -168,6 +168,9 @@ pub struct WorkerInfo {
     /// A sink's failed requests that await a retry.
     #[serde(default)]
     pub retrying: u64,
+    /// Whether the server may be denying access to its node. If that lasts, it tries other nodes.
+    #[serde(default)]
+    pub is_refused: bool,
 }
 
 /// `starting`, `running`, `failing` (and retrying) or `paused`.

@@ -6,6 +6,7 @@
 //! - `stream_sinks`: starts and rewinds the sinks that read a stream.
 //! - `bulk`: retries or purges the messages of one publisher, or those with one reason.
 //! - `placement`: moves a sink or source to a node that can reach its server.
+//! - `tour`: decides when one whose requests are refused tries other nodes.
 //! - `workers`: runs this node's sinks and sources, and asks other nodes about theirs.
 //! - `roll_call`: tells a sink's worker which clients are connected.
 //! - `births`: stores the Sparkplug births that a sink's worker has read.
@@ -41,6 +42,7 @@ mod sinks;
 mod sources;
 mod stream_sinks;
 mod streams;
+mod tour;
 pub(super) mod workers;
 
 pub(super) use self::loss::{held_by_tenant, of_all_objects};

@@ -1,7 +1,8 @@
 //! Moves a connector whose node cannot reach its server to a node that can.
 //!
 //! The metadata leader compares connection tests, and leaves the worker alone unless they differ.
-//! An outage of the server thus moves nothing. No replicant can ask for a connector.
+//! A server that cannot be reached thus moves nothing. If the tests pass and requests are refused,
+//! `tour` decides. No replicant can ask for a connector.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +12,9 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_admin::api::{Code, Problem, WorkerInfo, WorkerState};
 use quorate_model::ids::{NodeId, ObjectId, TenantId, Timestamp};
-use quorate_model::object::{CatalogCommand, Object, ObjectKind, ObjectName, ObjectSpec, Options};
+use quorate_model::object::{
+    CatalogCommand, ConnectorPlacement, Object, ObjectKind, ObjectName, ObjectSpec, Options,
+};
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
 use quorate_transport::sleep_aligned;
@@ -19,6 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::audience::local_tenants;
+use super::tour::{ALTERNATIVES, Condition, Report, Step, Tours};
 use super::{settings, workers};
 use crate::admin::access::confirm;
 use crate::admin::local_node::LocalNode;
@@ -31,9 +35,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The pause after a probe grows by this much each time, up to the maximum.
 const PROBE_PAUSE: Duration = Duration::from_secs(3);
 const MAX_PROBE_PAUSE: Duration = Duration::from_secs(30);
-/// The other nodes that one probe tests. The next probe takes the next ones.
-const ALTERNATIVES: usize = 3;
 const MAX_CONCURRENT_PROBES: usize = 32;
+/// Further steps of tours wait for a later poll.
+const MAX_CONCURRENT_STEPS: usize = 32;
 
 #[derive(Clone, Copy)]
 pub(super) struct Move {
@@ -49,18 +53,22 @@ struct Stall {
     next_probe: Option<Instant>,
 }
 
-fn waits_for_server(spec: &ObjectSpec, worker: &WorkerInfo) -> bool {
+fn condition(spec: &ObjectSpec, worker: &WorkerInfo) -> Condition {
     let waits_for_quorate = spec.kind() == ObjectKind::Source && worker.in_flight > 0;
     // A test would take over the connection of a worker that may only be slow.
     let has_fixed_id = spec
         .connector()
         .is_some_and(|connector| connector.options.get("client_id").is_some());
+    let has_requests = worker.in_flight > 0 || worker.retrying > 0;
     match worker.state {
-        _ if waits_for_quorate => false,
-        WorkerState::Starting | WorkerState::Failing => true,
+        _ if waits_for_quorate => Condition::NotWaiting,
+        WorkerState::Failing if worker.is_refused => Condition::Refused,
+        WorkerState::Failing => Condition::Failing,
+        WorkerState::Starting => Condition::Waiting,
         // If packets are dropped, nothing fails before the connector's timeout.
-        WorkerState::Running => !has_fixed_id && (worker.in_flight > 0 || worker.retrying > 0),
-        WorkerState::Paused => false,
+        WorkerState::Running if has_requests && !has_fixed_id => Condition::Waiting,
+        WorkerState::Running => Condition::NotWaiting,
+        WorkerState::Paused => Condition::Paused,
     }
 }
 
@@ -71,15 +79,34 @@ pub(crate) async fn run(node: Arc<LocalNode>) {
     };
     let mut stalls = BTreeMap::<ObjectId, Stall>::new();
     let mut probes = JoinSet::new();
+    let mut tours = BTreeMap::<ObjectId, Tours>::new();
+    let mut steps = JoinSet::new();
     loop {
         sleep_aligned(node.cluster.clock().now(), POLL_INTERVAL).await;
         if !is_leader(core) || !can_relocate(&node) {
             stalls.clear();
+            tours.clear();
             continue;
         }
-        let waiting = waiting_workers(&node).await;
+        let mut reports = poll_workers(&node).await;
         let now = Instant::now();
-        stalls.retain(|id, stall| waiting.get(id) == Some(&stall.delivered));
+        update_tours(&mut tours, &reports, now);
+        while steps.try_join_next().is_some() {}
+        for (id, tours) in &mut tours {
+            if steps.len() < MAX_CONCURRENT_STEPS
+                && let Some(report) = reports.get(id)
+                && let Some(step) = tours.next_step(report, now)
+            {
+                steps.spawn(take_step(Arc::clone(&node), *id, report.node, step));
+            }
+        }
+        reports.retain(|_, report| {
+            !matches!(report.condition, Condition::Paused | Condition::NotWaiting)
+        });
+        stalls.retain(|id, stall| {
+            let report = reports.get(id);
+            report.is_some_and(|report| report.delivered == stall.delivered)
+        });
         while let Some(Ok(id)) = probes.try_join_next() {
             if let Some(stall) = stalls.get_mut(&id) {
                 stall.probes += 1;
@@ -95,12 +122,29 @@ pub(crate) async fn run(node: Arc<LocalNode>) {
             stall.next_probe = None;
             probes.spawn(probe(Arc::clone(&node), *id, stall.probes));
         }
-        for (id, delivered) in waiting {
+        for (id, report) in reports {
             stalls.entry(id).or_insert(Stall {
-                delivered,
+                delivered: report.delivered,
                 probes: 0,
                 next_probe: Some(now),
             });
+        }
+    }
+}
+
+fn update_tours(
+    tours: &mut BTreeMap<ObjectId, Tours>,
+    reports: &BTreeMap<ObjectId, Report>,
+    now: Instant,
+) {
+    tours.retain(|id, tours| {
+        let report = reports.get(id);
+        let are_over = report.is_some_and(|report| tours.observe(report, now));
+        !are_over && !tours.has_expired(now)
+    });
+    for (id, report) in reports {
+        if report.condition == Condition::Refused {
+            tours.entry(*id).or_insert_with(|| Tours::new(report, now));
         }
     }
 }
@@ -110,11 +154,11 @@ fn can_relocate(node: &LocalNode) -> bool {
         .unwrap_or(false)
 }
 
-/// The workers that wait for their servers and could move, each with its count of deliveries.
-async fn waiting_workers(node: &LocalNode) -> BTreeMap<ObjectId, u64> {
-    let mut waiting = BTreeMap::new();
+/// Leaves out the workers that cannot move now, or whose nodes do not respond.
+async fn poll_workers(node: &LocalNode) -> BTreeMap<ObjectId, Report> {
+    let mut reports = BTreeMap::new();
     let Ok(placement) = node.view(ClusterView::connector_placement) else {
-        return waiting;
+        return reports;
     };
     let catalog = placement.catalog();
     let now = node.cluster.clock().now();
@@ -128,13 +172,38 @@ async fn waiting_workers(node: &LocalNode) -> BTreeMap<ObjectId, u64> {
     });
     let statuses = workers::statuses(node, &movable).await;
     for object in movable {
+        let candidates = placement.candidates(object);
         if let Some(worker) = statuses.get(&object.id.get())
-            && waits_for_server(&object.spec, worker)
+            && let Some((&assigned, others)) = candidates.split_first()
         {
-            waiting.insert(object.id, worker.delivered);
+            let report = Report {
+                node: assigned,
+                others: others.to_vec(),
+                delivered: worker.delivered,
+                condition: condition(&object.spec, worker),
+            };
+            reports.insert(object.id, report);
         }
     }
-    waiting
+    reports
+}
+
+async fn take_step(node: Arc<LocalNode>, id: ObjectId, from: NodeId, step: Step) {
+    let Some((_, object, test)) = load_test(&node, id).await else {
+        return;
+    };
+    let (to, reason) = match step {
+        Step::Visit(to) => {
+            if !connects(&node, to, &test).await {
+                return;
+            }
+            (to, "its node's requests are refused")
+        }
+        Step::Return(to) => (to, "its requests fail on other nodes too"),
+    };
+    if is_unchanged(&node, &object, from) {
+        commit_move(&node, &object, Move { from, to }, reason).await;
+    }
 }
 
 async fn probe(node: Arc<LocalNode>, id: ObjectId, round: u32) -> ObjectId {
@@ -144,15 +213,21 @@ async fn probe(node: Arc<LocalNode>, id: ObjectId, round: u32) -> ObjectId {
     id
 }
 
-async fn find_move(node: &LocalNode, id: ObjectId, round: u32) -> Option<(Object, Move)> {
+/// The current placement, the partition and its connection test.
+async fn load_test(node: &LocalNode, id: ObjectId) -> Option<(ConnectorPlacement, Object, Query)> {
     let read = node.read(|state| {
         let secrets = state.connector_state(id.object())?.secrets.clone();
         Some((state.view().connector_placement(), secrets))
     });
     let (placement, secrets) = read.await.ok()??;
-    let object = &placement.catalog().partition(id)?.object;
+    let object = placement.catalog().partition(id)?.object.clone();
     let test = test_query(object.name.tenant(), &object.spec, &secrets)?;
-    let candidates = placement.candidates(object);
+    Some((placement, object, test))
+}
+
+async fn find_move(node: &LocalNode, id: ObjectId, round: u32) -> Option<(Object, Move)> {
+    let (placement, object, test) = load_test(node, id).await?;
+    let candidates = placement.candidates(&object);
     let (&from, others) = candidates.split_first()?;
     let others = others.chunks(ALTERNATIVES).cycle().nth(round as usize)?;
     if connects(node, from, &test).await {
@@ -163,10 +238,17 @@ async fn find_move(node: &LocalNode, id: ObjectId, round: u32) -> Option<(Object
     if connects(node, from, &test).await {
         return None;
     }
-    let current = node.view(ClusterView::connector_placement).ok()?;
-    let partition = current.catalog().partition(id)?;
-    let is_unchanged = partition.object == *object && current.node_of(object) == Some(from);
-    is_unchanged.then(|| (object.clone(), Move { from, to }))
+    is_unchanged(node, &object, from).then_some((object, Move { from, to }))
+}
+
+/// Whether the partition still has these settings, and runs on `assigned`.
+fn is_unchanged(node: &LocalNode, object: &Object, assigned: NodeId) -> bool {
+    let Ok(current) = node.view(ClusterView::connector_placement) else {
+        return false;
+    };
+    let partition = current.catalog().partition(object.id);
+    let has_same_settings = partition.is_some_and(|partition| partition.object == *object);
+    has_same_settings && current.node_of(object) == Some(assigned)
 }
 
 /// `None` unless `spec` is that of a connector.
@@ -195,7 +277,11 @@ async fn first_to_connect(node: &LocalNode, testers: &[NodeId], test: &Query) ->
 }
 
 /// If this fails, a later probe finds the move again.
-pub(super) async fn relocate(node: &LocalNode, object: &Object, Move { from, to }: Move) {
+pub(super) async fn relocate(node: &LocalNode, object: &Object, found: Move) {
+    commit_move(node, object, found, "its node cannot reach the server").await;
+}
+
+async fn commit_move(node: &LocalNode, object: &Object, Move { from, to }: Move, reason: &str) {
     let id = object.id;
     let command = Command::Catalog(Box::new(CatalogCommand::Relocate { id, from, to }));
     let Ok(committed) = node.propose(vec![command]).await else {
@@ -205,7 +291,7 @@ pub(super) async fn relocate(node: &LocalNode, object: &Object, Move { from, to 
     let kind = object.spec.kind();
     let tenants = local_tenants(node).unwrap_or_default();
     let name = tenants.full_name(object.name.as_str());
-    tracing::warn!(%name, from, to, "{kind} has moved, because its node cannot reach the server");
+    tracing::warn!(%name, from, to, "{kind} has moved, because {reason}");
     let _ = confirm(node, committed.revision).await;
 }
 

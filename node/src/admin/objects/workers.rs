@@ -156,6 +156,7 @@ pub(super) fn combine(workers: impl Iterator<Item = WorkerInfo>) -> Option<Worke
             in_flight: one.in_flight + other.in_flight,
             concurrency: one.concurrency + other.concurrency,
             retrying: one.retrying + other.retrying,
+            is_refused: one.is_refused || other.is_refused,
         }
     })
 }
@@ -220,6 +221,7 @@ fn worker_info(node: &LocalNode, status: Status) -> WorkerInfo {
         in_flight: status.in_flight,
         concurrency: status.concurrency,
         retrying: status.retrying,
+        is_refused: status.is_refused && matches!(status.state, State::Failing(_)),
     }
 }
 

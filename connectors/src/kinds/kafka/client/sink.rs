@@ -112,6 +112,10 @@ impl Sink for KafkaSink<'_> {
         LIMITS
     }
 
+    fn may_deny_by_rejecting(&self) -> bool {
+        true
+    }
+
     fn connect(&self) -> Attempt<'_, ()> {
         Box::pin(async move {
             let edition = self.config.settings.current_edition();
@@ -351,7 +355,14 @@ impl<'a> Request<'a> {
                 producer.forget_topics().await;
                 Err(Unavailable::new(missing_topic(&entry.topic)).into())
             }
-            Report::Failed(code) => self.on_failure(entry, code),
+            Report::Failed(code) => {
+                let is_denial = matches!(
+                    code,
+                    Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed
+                );
+                let result = self.on_failure(entry, code);
+                result.map_err(|error| SendError { is_denial, ..error })
+            }
         }
     }
 
