@@ -154,6 +154,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn refusal_of_a_name_does_not_show_its_address() {
+        for (kind, url) in [
+            (ObjectKind::Sink, "http://localhost:1/hook"),
+            (ObjectKind::Sink, "postgres://u@localhost:1/db"),
+            (ObjectKind::Source, "mqtt://localhost:1"),
+        ] {
+            let tenancy = Tenancy::of_acme(&[]);
+            let reason = connect(kind, url, tenancy).await.unwrap_err().reason;
+            for address in ["127.0.0.1", "::1"] {
+                assert!(!reason.contains(address), "{url}: {reason}");
+            }
+        }
+    }
+
+    #[tokio::test]
     async fn allowed_address_is_reached_by_its_name() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
