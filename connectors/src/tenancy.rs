@@ -73,17 +73,28 @@ impl Tenancy {
 }
 
 impl AllowList for Tenancy {
-    fn check(&self, address: IpAddr) -> Result<(), String> {
+    fn allows(&self, address: IpAddr) -> bool {
         let mut ranges = self.allowed_targets.iter();
-        if ranges.any(|range| range.contains(address)) {
-            return Ok(());
-        }
+        ranges.any(|range| range.contains(address))
+    }
+
+    fn refusal(&self, host: &str) -> String {
         let name = &self.name;
-        let bits = if address.is_ipv4() { 32 } else { 128 };
-        Err(format!(
-            "the tenant `{name}` may not connect to {address}; the cluster's operator can allow it \
-             with `quorate tenant update {name} --allow-target {address}/{bits}`"
-        ))
+        let range = match host.parse() {
+            Ok(IpAddr::V4(_)) => format!("{host}/32"),
+            Ok(IpAddr::V6(_)) => format!("{host}/128"),
+            Err(_) => {
+                return format!(
+                    "{host} does not resolve to an address that the tenant `{name}` may connect \
+                     to; the cluster's operator can allow one with `quorate tenant update {name} \
+                     --allow-target CIDR`"
+                );
+            }
+        };
+        format!(
+            "the tenant `{name}` may not connect to {host}; the cluster's operator can allow it \
+             with `quorate tenant update {name} --allow-target {range}`"
+        )
     }
 }
 

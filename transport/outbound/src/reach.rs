@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use crate::resolver::{LIMITED_RESOLVER, RESOLVER};
+use crate::resolver::{LIMITED_RESOLVER, RESOLVER, Resolver};
 
 /// The addresses that a client may connect to.
 #[derive(Clone)]
@@ -16,8 +16,12 @@ pub enum Reach {
 }
 
 pub trait AllowList: Send + Sync {
-    /// Fails with the reason to show. `address` is neither IPv4-mapped nor unspecified.
-    fn check(&self, address: IpAddr) -> Result<(), String>;
+    /// `address` is neither IPv4-mapped nor unspecified.
+    fn allows(&self, address: IpAddr) -> bool;
+
+    /// The reason to show. `host` is an address only if the caller gave one, because what a name
+    /// resolves to can reveal the node's network. A name may also have failed to resolve.
+    fn refusal(&self, host: &str) -> String;
 }
 
 impl Reach {
@@ -25,39 +29,49 @@ impl Reach {
     /// connect to one of these, because a second lookup could have another answer.
     pub async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let host = host.trim_matches(['[', ']']);
-        let resolver = match self {
-            Self::Any => &RESOLVER,
-            Self::Only(_) => &LIMITED_RESOLVER,
-        };
-        let mut addresses = match host.parse() {
-            Ok(address) => vec![SocketAddr::new(address, port)],
-            Err(_) => resolver.resolve(&format!("{host}:0")).await?,
-        };
-        for address in &mut addresses {
-            address.set_port(port);
-        }
         match self {
-            Self::Any => Ok(addresses),
-            Self::Only(list) => select(&**list, addresses),
+            Self::Any => look_up(&RESOLVER, host, port).await,
+            Self::Only(list) => {
+                // An error of its own would tell which names exist in the node's network.
+                let addresses = look_up(&LIMITED_RESOLVER, host, port).await;
+                select(&**list, host, addresses.unwrap_or_default())
+            }
         }
     }
 }
 
-fn select(list: &dyn AllowList, addresses: Vec<SocketAddr>) -> io::Result<Vec<SocketAddr>> {
-    let mut allowed = Vec::new();
-    let mut refusal = None;
-    for mut address in addresses {
-        address.set_ip(destination(address.ip()));
-        match list.check(address.ip()) {
-            Ok(()) => allowed.push(address),
-            Err(reason) => refusal = refusal.or(Some(reason)),
-        }
+async fn look_up(
+    resolver: &'static Resolver,
+    host: &str,
+    port: u16,
+) -> io::Result<Vec<SocketAddr>> {
+    let mut addresses = match host.parse() {
+        Ok(address) => vec![SocketAddr::new(address, port)],
+        Err(_) => resolver.resolve(&format!("{host}:0")).await?,
+    };
+    for address in &mut addresses {
+        address.set_port(port);
     }
-    if allowed.is_empty() {
-        let reason = refusal.unwrap_or_else(|| String::from("the name has no address"));
+    Ok(addresses)
+}
+
+fn select(
+    list: &dyn AllowList,
+    host: &str,
+    mut addresses: Vec<SocketAddr>,
+) -> io::Result<Vec<SocketAddr>> {
+    for address in &mut addresses {
+        address.set_ip(destination(address.ip()));
+    }
+    addresses.retain(|address| list.allows(address.ip()));
+    if addresses.is_empty() {
+        let reason = match host.parse() {
+            Ok(address) => list.refusal(&destination(address).to_string()),
+            Err(_) => list.refusal(host),
+        };
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
     }
-    Ok(allowed)
+    Ok(addresses)
 }
 
 /// Where the kernel takes a connection to `address`.

@@ -227,8 +227,12 @@ async fn unusable_proxy_is_not_bypassed() {
 async fn proxy_does_not_widen_a_limited_reach() {
     struct Nothing;
     impl AllowList for Nothing {
-        fn check(&self, address: IpAddr) -> Result<(), String> {
-            Err(format!("{address} is refused"))
+        fn allows(&self, _: IpAddr) -> bool {
+            false
+        }
+
+        fn refusal(&self, host: &str) -> String {
+            format!("{host} is refused")
         }
     }
     let peer = Peer::bind().await;
