@@ -1,10 +1,11 @@
 //! Tests of changes to the listeners of a running broker.
 
+use std::fs;
 use std::net::{SocketAddr, TcpListener};
 use std::num::NonZeroU32;
 
 use quinn::TransportConfig;
-use quorate_conf::{AuthMethod, ListenerName};
+use quorate_conf::{AuthMethod, ListenerName, Secret};
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -12,7 +13,7 @@ use rustls::version::TLS13;
 
 use crate::support::{
     QuicClient, TestBroker, TestCa, connect_client, open_client, quic_listener, server_config,
-    tcp_listener,
+    stream_listener, tcp_listener,
 };
 
 fn addresses(broker: &TestBroker) -> Vec<SocketAddr> {
@@ -73,6 +74,33 @@ fn listener_that_cannot_move_stays_as_it_was() {
         );
     }
     broker.client(Version::V5, "late").expect_nothing_pending();
+}
+
+#[test]
+fn checked_change_survives_the_loss_of_its_port_and_files() {
+    let ca = TestCa::generate();
+    let broker = TestBroker::start();
+    // No other test uses this address, so its port stays free.
+    let free = TcpListener::bind("127.0.0.77:0").unwrap();
+    let address = free.local_addr().unwrap();
+    drop(free);
+    let mut extra = stream_listener(Some(server_config(&ca)), None);
+    extra.common.bind = address;
+    let secret = ca.file_path("secret");
+    fs::write(&secret, "hunter2").unwrap();
+    let mut config = TestBroker::default_config();
+    config.listeners.push(extra);
+    config.auth_jwt.secret = Some(Secret::new(format!("file://{}", secret.display())));
+    let configurator = broker.broker().configurator();
+    let errors = configurator.check(&config);
+    assert!(errors.is_empty(), "{errors:?}");
+
+    let _rival = TcpListener::bind(address);
+    fs::remove_file(ca.file_path("server.key")).unwrap();
+    fs::remove_file(secret).unwrap();
+    let errors = configurator.apply(&config);
+    assert!(errors.is_empty(), "{errors:?}");
+    assert_eq!(addresses(&broker), [broker.address, address]);
 }
 
 #[test]
