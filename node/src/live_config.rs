@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use quorate_admin::api::{Code, ConfigEntry, ConfigReloaded, Problem};
@@ -14,8 +15,12 @@ use quorate_core::StorageLimits;
 use quorate_model::cluster::config::ConfigOverrides;
 use quorate_wiring::ClusterHandle;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use crate::logging::SetLevel;
+
+/// How long a check's sockets stay reserved if its core neither commits the change nor gives it up.
+const RESERVATION_TIME: Duration = Duration::from_secs(30);
 
 pub(crate) struct LiveConfig {
     /// Locked during a reload, so that an older reading cannot replace a newer one.
@@ -46,6 +51,8 @@ struct Status {
     conflicts: Vec<String>,
     /// Why some listeners or authenticators do not follow `effective`.
     failures: Vec<String>,
+    /// When the broker's reservation of sockets and files expires, if it has one.
+    reserved_until: Option<Instant>,
     needs_restart: Vec<String>,
 }
 
@@ -87,6 +94,7 @@ impl LiveConfig {
                 sealed: ConfigOverrides::default(),
                 conflicts: Vec::new(),
                 failures: Vec::new(),
+                reserved_until: None,
                 needs_restart: Vec::new(),
             }),
             set_log_level,
@@ -157,7 +165,8 @@ impl LiveConfig {
         self.overlay(&self.state.lock().local, values, Code::Usage)
     }
 
-    /// Fails if these cluster-wide values would give this node a new problem.
+    /// Fails if these cluster-wide values would give this node a new problem. Otherwise, their
+    /// sockets and files stay reserved until a change is applied, or until [`Self::release`].
     pub(crate) fn check(&self, values: &[(String, String)]) -> Result<ConfigCheck, Problem> {
         let state = self.state.lock();
         let new = self.overlay(&state.local, values, Code::Usage)?;
@@ -168,6 +177,22 @@ impl LiveConfig {
             disconnects: disconnects(&state, &new.config),
             problems: self.problems(),
         })
+    }
+
+    pub(crate) fn release(&self) {
+        self.end_reservation(&self.state.lock());
+    }
+
+    pub(crate) fn has_expired_reservation(&self) -> bool {
+        let reserved_until = self.status.lock().reserved_until;
+        reserved_until.is_some_and(|until| until <= Instant::now())
+    }
+
+    fn end_reservation(&self, state: &State) {
+        if let Some(broker) = &state.broker {
+            broker.release();
+        }
+        self.status.lock().reserved_until = None;
     }
 
     pub(crate) fn preview_reload(&self) -> Result<ReloadPreview, Problem> {
@@ -236,7 +261,7 @@ impl LiveConfig {
         }
     }
 
-    /// Loads the files and binds the sockets that `new` needs, and releases them. Returns warnings.
+    /// Loads the files and binds the sockets that `new` needs, and reserves them. Returns warnings.
     fn try_out(
         &self,
         state: &State,
@@ -269,8 +294,10 @@ impl LiveConfig {
         let mut failures = Vec::from_iter(broker.check(&config).iter().map(ToString::to_string));
         failures.retain(|failure| !known.contains(failure));
         if !failures.is_empty() {
+            self.end_reservation(state);
             return Err(unchanged(code, &failures));
         }
+        self.status.lock().reserved_until = Some(Instant::now() + RESERVATION_TIME);
         warnings.extend(broker.consequences(&config).openings);
         Ok(warnings)
     }
@@ -292,6 +319,7 @@ impl LiveConfig {
         status.conflicts = conflicts.iter().map(ToString::to_string).collect();
         drop(status);
         self.configure_broker(state);
+        self.end_reservation(state);
         changed
     }
 

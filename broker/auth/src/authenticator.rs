@@ -22,6 +22,8 @@ pub struct Authenticator {
     /// By the index of the listener.
     chains: RwLock<BTreeMap<usize, Chain>>,
     loaded: Mutex<Loaded>,
+    /// Locked after `loaded`.
+    reserved: Mutex<Reserved>,
     workers: Arc<Workers>,
 }
 
@@ -40,6 +42,17 @@ struct Loaded {
     http: HttpAuthConfig,
     postgres: PostgresAuthConfig,
 }
+
+/// What the latest check has loaded for the sections that would change.
+#[derive(Default)]
+struct Reserved {
+    jwt: Checked<JwtConfig, Jwt>,
+    http: Checked<HttpAuthConfig, HttpBackend>,
+    postgres: Checked<PostgresAuthConfig, Database>,
+}
+
+/// A section, and its authenticator unless it is off.
+type Checked<C, T> = Option<(C, Option<T>)>;
 
 #[derive(Debug)]
 pub enum Progress {
@@ -61,24 +74,33 @@ impl Authenticator {
         Self {
             chains: RwLock::default(),
             loaded: Mutex::default(),
+            reserved: Mutex::default(),
             workers: Arc::new(Workers::new(Box::new(on_new_key_set))),
         }
     }
 
-    /// Returns the errors that [`Self::configure`] would, and changes nothing.
+    /// Returns the errors that [`Self::configure`] would. Keeps what it has loaded until the next
+    /// check or [`Self::release`], in case the files are gone by then.
     pub fn check(&self, new: Sections<'_>) -> Vec<SetupError> {
         let loaded = self.loaded.lock();
+        let mut reserved = Reserved::default();
         let mut errors = Vec::new();
         if *new.jwt != loaded.jwt {
-            errors.extend(Jwt::new(new.jwt).err());
+            errors.extend(reserve(new.jwt, Jwt::new, &mut reserved.jwt).err());
         }
         if *new.http != loaded.http {
-            errors.extend(HttpBackend::new(new.http).err());
+            errors.extend(reserve(new.http, HttpBackend::new, &mut reserved.http).err());
         }
         if *new.postgres != loaded.postgres {
-            errors.extend(Database::new(new.postgres).err());
+            errors.extend(reserve(new.postgres, Database::new, &mut reserved.postgres).err());
         }
+        *self.reserved.lock() = reserved;
         errors
+    }
+
+    /// Drops what [`Self::check`] has kept.
+    pub fn release(&self) {
+        *self.reserved.lock() = Reserved::default();
     }
 
     /// Loads the sections that have changed, which blocks. One that fails admits no client: its
@@ -105,18 +127,21 @@ impl Authenticator {
     }
 
     fn load_jwt(&self, config: &JwtConfig) -> Result<(), SetupError> {
-        let result = self.workers.set_jwt(Jwt::new(config)?);
+        let jwt = load_or_take(config, Jwt::new, &mut self.reserved.lock().jwt)?;
+        let result = self.workers.set_jwt(jwt);
         result.map_err(|error| SetupError::new("auth.jwt.jwks_url", error))
     }
 
     fn load_http(&self, config: &HttpAuthConfig) -> Result<(), SetupError> {
-        let backend = HttpBackend::new(config)?.map(Box::new).map(Backend::Http);
+        let http = load_or_take(config, HttpBackend::new, &mut self.reserved.lock().http)?;
+        let backend = http.map(Box::new).map(Backend::Http);
         let result = self.workers.set_backend(BackendKind::Http, backend);
         result.map_err(|error| SetupError::new("auth.http.url", error))
     }
 
     fn load_postgres(&self, config: &PostgresAuthConfig) -> Result<(), SetupError> {
-        let backend = Database::new(config)?.map(Box::new).map(Backend::Postgres);
+        let database = load_or_take(config, Database::new, &mut self.reserved.lock().postgres)?;
+        let backend = database.map(Box::new).map(Backend::Postgres);
         let result = self.workers.set_backend(BackendKind::Postgres, backend);
         result.map_err(|error| SetupError::new("auth.postgres.servers", error))
     }
@@ -268,6 +293,27 @@ impl Authenticator {
     /// Abandons the pending logins and stops the threads.
     pub fn close(&self) {
         self.workers.close();
+    }
+}
+
+fn reserve<C: Clone, T>(
+    config: &C,
+    load: impl FnOnce(&C) -> Result<Option<T>, SetupError>,
+    checked: &mut Checked<C, T>,
+) -> Result<(), SetupError> {
+    *checked = Some((config.clone(), load(config)?));
+    Ok(())
+}
+
+/// Prefers the files as they are now, because a key may have been replaced since the check.
+fn load_or_take<C: PartialEq, T>(
+    config: &C,
+    load: impl FnOnce(&C) -> Result<Option<T>, SetupError>,
+    checked: &mut Checked<C, T>,
+) -> Result<Option<T>, SetupError> {
+    match (load(config), checked.take_if(|(own, _)| *own == *config)) {
+        (Err(_), Some((_, reserved))) => Ok(reserved),
+        (result, _) => result,
     }
 }
 

@@ -3,7 +3,8 @@
 //!
 //! Each listener and authenticator succeeds or fails by itself, and is touched only if its settings
 //! differ. A change is first *planned*: files are loaded and sockets bound, without any effect on
-//! clients. A listener that fails then stays as it was. A check is a plan that is dropped.
+//! clients. A listener that fails then stays as it was. A check is a plan whose sockets and files
+//! stay *reserved* for the change, so that it cannot fail on this node after others have made it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -56,6 +57,15 @@ pub struct Configurator {
     registry: Registry,
     /// Locked during a change. `None` once the broker is stopping.
     quic_listeners: Mutex<Option<QuicListeners>>,
+    /// Locked after `quic_listeners`.
+    reserved: Mutex<Reserved>,
+}
+
+/// What the latest check has acquired, each with the settings that it is for.
+#[derive(Default)]
+struct Reserved {
+    subjects: Vec<(Settings, Subject)>,
+    sockets: Vec<(Settings, BoundSocket)>,
 }
 
 /// By their index in `Listeners`.
@@ -98,23 +108,62 @@ enum BoundSocket {
     Udp(UdpSocket),
 }
 
+impl Reserved {
+    /// `is_known` says whether the listener has an index by now.
+    fn take_subject(&mut self, settings: &Settings, is_known: bool) -> Option<Subject> {
+        let position = self.subjects.iter().position(|(own, _)| own == settings)?;
+        let (_, subject) = self.subjects.swap_remove(position);
+        let is_usable = match &subject {
+            Subject::New(_) => !is_known,
+            Subject::Known { tls, .. } => tls.is_some(),
+        };
+        is_usable.then_some(subject)
+    }
+
+    fn take_socket(&mut self, settings: &Settings) -> Option<BoundSocket> {
+        let position = self.sockets.iter().position(|(own, _)| {
+            own.common.bind == settings.common.bind && is_quic(own) == is_quic(settings)
+        })?;
+        Some(self.sockets.swap_remove(position).1)
+    }
+}
+
 impl Configurator {
     pub(super) fn new(shared: &Arc<Shared>, registry: Registry) -> Self {
         Self {
             shared: Arc::clone(shared),
             registry,
             quic_listeners: Mutex::new(Some(QuicListeners::new())),
+            reserved: Mutex::default(),
         }
     }
 
-    /// Returns the errors that [`Self::apply`] would return now, and changes nothing.
+    /// Returns the errors that [`Self::apply`] would return now. Serves nothing new, but reserves
+    /// the sockets and files for `apply`, until the next check or [`Self::release`].
     pub fn check(&self, config: &BrokerConfig) -> Vec<StartError> {
         let _turn = self.quic_listeners.lock();
-        let mut errors = self.plan(config).errors;
+        self.release();
+        let plan = self.plan(config);
+        let mut reserved = Reserved::default();
+        for change in plan.changes {
+            let settings = change.settings;
+            reserved.subjects.push((settings.clone(), change.subject));
+            if let NextSocket::Bound(socket) = change.socket {
+                reserved.sockets.push((settings.clone(), socket));
+            }
+        }
+        *self.reserved.lock() = reserved;
+        let mut errors = plan.errors;
         let authenticator = &self.shared.authenticator;
         let unusable = authenticator.check(config.auth_sections());
         errors.extend(unusable.into_iter().map(StartError::from));
         errors
+    }
+
+    /// Drops what [`Self::check`] has reserved.
+    pub fn release(&self) {
+        *self.reserved.lock() = Reserved::default();
+        self.shared.authenticator.release();
     }
 
     /// Finds a listener that `new` would open to anonymous clients as a side effect: it loses its
@@ -248,6 +297,7 @@ impl Configurator {
     /// Ends all changes too. Returns the QUIC listeners, which still serve their connections.
     pub(super) fn stop_accepting(&self) -> Vec<QuicListener> {
         let quic = self.quic_listeners.lock().take().unwrap_or_default();
+        self.release();
         quic.values().for_each(QuicListener::stop_accepting);
         for (index, _) in self.shared.listeners.iter() {
             self.close_tcp_socket(index);
@@ -307,18 +357,16 @@ impl Configurator {
         if old == Some(settings) {
             return Ok(None);
         }
-        let subject = match index {
-            None => Subject::New(Box::new(self.shared.new_listener(settings)?)),
-            Some(index) if old.is_some_and(|old| old.tls == settings.tls) => {
-                Subject::Known { index, tls: None }
-            }
-            Some(index) => {
-                let tls = load_tls(&listeners[index], settings)?;
-                Subject::Known { index, tls }
-            }
+        let reserved = self.reserved.lock().take_subject(settings, index.is_some());
+        // The current files come first, because they may have been replaced since the check.
+        let subject = match self.load_subject(settings, index, old) {
+            Ok(subject) => subject,
+            Err(error) => reserved.ok_or(error)?,
         };
         let socket = if old.is_some_and(|old| old.common.bind == settings.common.bind) {
             NextSocket::Same
+        } else if let Some(socket) = self.reserved.lock().take_socket(settings) {
+            NextSocket::Bound(socket)
         } else {
             match BoundSocket::bind(settings) {
                 Ok(socket) => NextSocket::Bound(socket),
@@ -333,6 +381,23 @@ impl Configurator {
             subject,
             socket,
         }))
+    }
+
+    /// `old` is `None` unless the listener is open.
+    fn load_subject(
+        &self,
+        settings: &Settings,
+        index: Option<usize>,
+        old: Option<&Settings>,
+    ) -> Result<Subject, ListenerError> {
+        let Some(index) = index else {
+            return Ok(Subject::New(Box::new(self.shared.new_listener(settings)?)));
+        };
+        if old.is_some_and(|old| old.tls == settings.tls) {
+            return Ok(Subject::Known { index, tls: None });
+        }
+        let tls = load_tls(&self.shared.listeners[index], settings)?;
+        Ok(Subject::Known { index, tls })
     }
 
     // Carrying out a plan.

@@ -184,19 +184,16 @@ async fn change(
     let draft = values.clone();
     let preview = move |config: &LiveConfig| Ok(config.preview(&draft)?.config.sessions);
     let limits = in_background(node, preview).await?;
-    let checks = check_everywhere(node, &values).await?;
-    for (key, _) in &values {
-        if !before.contains_key(key) {
-            require_effect(key, &values, &checks)?;
-        }
-    }
-    require_no_exposure(node, &before, &values, &checks)?;
     // Limits that await a confirmation must not hold up other changes.
     let sets_limits = session_keys(&before) != session_keys(&BTreeMap::from_iter(values.clone()));
-    let disconnects = checks.values().flat_map(|check| check.disconnects.clone());
-    let disconnects = Vec::from_iter(BTreeSet::from_iter(disconnects));
     let new_limits = sets_limits.then_some(&limits);
-    discard::check(caller, loss(node, new_limits, &disconnects)).await?;
+    let checks = match validate(node, caller, &before, &values, new_limits).await {
+        Ok(checks) => checks,
+        Err(problem) => {
+            release_everywhere(node).await;
+            return Err(problem);
+        }
+    };
 
     let command = seal(current.revision, values);
     let (revision, _) = node.commit(caller, action, target.clone(), command).await?;
@@ -221,6 +218,34 @@ async fn change(
         unconfirmed: applied.unreachable,
         warnings: Vec::from_iter(warnings),
     }))
+}
+
+/// Leaves the sockets and files of `values` reserved on the nodes that have accepted them.
+async fn validate(
+    node: &LocalNode,
+    caller: &Caller,
+    before: &BTreeMap<String, String>,
+    values: &[(String, String)],
+    new_limits: Option<&SessionsConfig>,
+) -> Result<BTreeMap<NodeId, ConfigCheck>, Problem> {
+    let checks = check_everywhere(node, values).await?;
+    for (key, _) in values {
+        if !before.contains_key(key) {
+            require_effect(key, values, &checks)?;
+        }
+    }
+    require_no_exposure(node, before, values, &checks)?;
+    let disconnects = checks.values().flat_map(|check| check.disconnects.clone());
+    let disconnects = Vec::from_iter(BTreeSet::from_iter(disconnects));
+    discard::check(caller, loss(node, new_limits, &disconnects)).await?;
+    Ok(checks)
+}
+
+/// A node that misses this keeps its reservation until that expires.
+async fn release_everywhere(node: &LocalNode) {
+    let members = node.members.select(|member| member.roles.is_replicant());
+    let query = |_: &_| Query::ReleaseConfig;
+    node.members.ask_all::<()>(members, query).await;
 }
 
 /// Counts both at once, because one confirmation covers both.
@@ -417,6 +442,15 @@ pub(super) async fn check_locally(
     in_background(node, move |config| config.check(&values)).await
 }
 
+/// Serves `Query::ReleaseConfig`.
+pub(super) async fn release_locally(node: &LocalNode) -> Result<(), Problem> {
+    let release = |config: &LiveConfig| {
+        config.release();
+        Ok(())
+    };
+    in_background(node, release).await
+}
+
 /// Serves `Query::AwaitConfig`.
 pub(super) async fn await_locally(
     node: &LocalNode,
@@ -463,6 +497,10 @@ pub(crate) async fn follow_config(node: Arc<LocalNode>) {
             tracing::warn!(%error, "cannot fetch the cluster-wide secrets; will retry");
         }
         was_failing = result.is_err();
+        if node.live_config.has_expired_reservation() {
+            // The next round tries again.
+            let _ = release_locally(&node).await;
+        }
         sleep_aligned(node.cluster.clock().now(), FOLLOW_INTERVAL).await;
     }
 }

@@ -128,6 +128,8 @@ pub(super) enum Query {
     MoveClients { count: u64, rate: u32 },
     /// Privileged: `Result<ConfigCheck, Problem>`
     CheckConfig(Vec<(String, String)>),
+    /// Privileged: `()`. Frees the sockets and files that `CheckConfig` has reserved.
+    ReleaseConfig,
     /// `Option<Vec<String>>`, any problems, once this revision's configuration is applied
     AwaitConfig { revision: u64 },
     /// To a core: `Vec<(String, String)>`, the cluster-wide values of this revision with secrets
@@ -211,6 +213,7 @@ impl Query {
                 | Self::Kick { .. }
                 | Self::MoveClients { .. }
                 | Self::CheckConfig(_)
+                | Self::ReleaseConfig
                 | Self::TestConnection(..)
         )
     }

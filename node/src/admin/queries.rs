@@ -69,6 +69,7 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
             encode(&Ok(()))
         }
         Query::CheckConfig(values) => encode(&Ok(config::check_locally(node, values).await)),
+        Query::ReleaseConfig => encode(&config::release_locally(node).await),
         Query::UnsealConfig { revision } => encode(&config::unseal(node, revision).await),
         Query::AwaitConfig { revision } => encode(&config::await_locally(node, revision).await),
         Query::Audit {

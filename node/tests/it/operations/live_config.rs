@@ -136,7 +136,10 @@ fn listener_is_added_everywhere_or_nowhere_and_stops_no_late_node() {
     let add = format!("config set listeners.tcp.extra.bind {address} mqtt.receive_maximum 5");
 
     // The replicants share a host, so at most one of them gets the port.
-    assert!(core.cli(&add).expect_failure(64).contains("failed to bind"));
+    let refused = core.cli(&add);
+    let error = refused.expect_failure(64);
+    assert!(error.contains("failed to bind"), "{error}");
+    assert!(error.contains("nothing was changed"), "{error}");
     assert!(TcpStream::connect(address).is_err());
     for node in &cluster.replicants {
         assert_eq!(receive_maximum(node), Some(1024));
