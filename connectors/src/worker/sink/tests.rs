@@ -533,6 +533,25 @@ async fn rate_stays_near_what_the_target_allows() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backlog_of_one_publisher_stays_near_the_rate_that_the_target_allows() {
+    // Retries alone take 90, 125 and 60 s, and half or more of the requests are refused.
+    for (rate, burst, seconds) in [(5, 0, 90), (20, 0, 110), (10, 5, 65)] {
+        let messages = 60 * u64::from(rate);
+        let rig = Rig::new(SINGLE);
+        rig.set(Mood::RateLimited { rate, burst });
+        rig.publish(1, messages, GOOD);
+        rig.run(rig.drain_within(seconds)).await;
+        assert_eq!(rig.totals(), (messages as usize, 0));
+        let requests = rig.target.lock().requests;
+        let refused_percent = 100 * (requests - messages) / requests;
+        assert!(
+            refused_percent <= 30,
+            "{refused_percent}% at {rate}+{burst}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn publisher_that_is_always_throttled_does_not_get_the_others_paced() {
     for setup in [SINGLE, BATCHED] {
         let mut deliveries = [Vec::new(), Vec::new()];
