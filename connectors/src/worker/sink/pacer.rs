@@ -8,11 +8,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::health::AttemptId;
+use super::window::LaneKey;
 
-/// A count in one round is thus a rate per second.
 const ROUND: Duration = Duration::from_secs(1);
 /// More than the backoff lets one publisher cause in a round.
 const MIN_REFUSALS: u32 = 16;
+/// The same two for a pace that applies to only one lane, whose requests are fewer.
+const LANE_ROUND: Duration = Duration::from_secs(2);
+const MIN_LANE_REFUSALS: u32 = 4;
 /// Pacing starts after this many rounds in a row with many refusals. The first has used up the
 /// target's allowance for bursts. The number doubles whenever a pace has not helped.
 const MIN_PATIENCE: u32 = 2;
@@ -32,6 +35,8 @@ pub(super) enum Admission {
 }
 
 pub(super) struct Pacer {
+    round_length: Duration,
+    min_refusals: u32,
     state: State,
     /// From `MIN_PATIENCE` to `MAX_PATIENCE`.
     patience: u32,
@@ -40,12 +45,19 @@ pub(super) struct Pacer {
     newest_started: AttemptId,
 }
 
+/// Paces one lane, whose backlog causes too few refusals to pace the whole sink.
+pub(super) struct LanePacer {
+    pub(super) lane: LaneKey,
+    pacer: Pacer,
+    next_send: Instant,
+}
+
 enum State {
     Unpaced { refusing_rounds: u32 },
     Paced(Pace),
 }
 
-/// Rates are in requests per second, and `1 <= floor <= base`.
+/// Rates are in requests per round, and `1 <= floor <= base`.
 struct Pace {
     floor: f64,
     base: f64,
@@ -71,6 +83,8 @@ impl Pace {
 impl Pacer {
     pub(super) fn new() -> Self {
         Self {
+            round_length: ROUND,
+            min_refusals: MIN_REFUSALS,
             state: State::Unpaced { refusing_rounds: 0 },
             patience: MIN_PATIENCE,
             round: None,
@@ -84,7 +98,7 @@ impl Pacer {
         self.newest_started = attempt;
         match &self.state {
             State::Unpaced { .. } => Duration::ZERO,
-            State::Paced(pace) => ROUND.div_f64(pace.rate_after(pace.good_rounds)),
+            State::Paced(pace) => self.round_length.div_f64(pace.rate_after(pace.good_rounds)),
         }
     }
 
@@ -94,7 +108,7 @@ impl Pacer {
             return;
         }
         let round = self.round.get_or_insert(Round {
-            end: now + ROUND,
+            end: now + self.round_length,
             accepted: 0,
             refused: 0,
         });
@@ -120,7 +134,7 @@ impl Pacer {
         let responses = round.accepted + round.refused;
         match &mut self.state {
             State::Unpaced { refusing_rounds } => {
-                let refuses_many = round.refused >= MIN_REFUSALS.max(responses / 3);
+                let refuses_many = round.refused >= self.min_refusals.max(responses / 3);
                 if !refuses_many || round.accepted == 0 {
                     *refusing_rounds = 0;
                     return;
@@ -151,6 +165,36 @@ impl Pacer {
                 self.patience = MAX_PATIENCE.min(2 * self.patience);
             }
         }
+    }
+}
+
+impl LanePacer {
+    pub(super) fn new(lane: LaneKey, now: Instant) -> Self {
+        let pacer = Pacer {
+            round_length: LANE_ROUND,
+            min_refusals: MIN_LANE_REFUSALS,
+            ..Pacer::new()
+        };
+        Self {
+            lane,
+            pacer,
+            next_send: now,
+        }
+    }
+
+    pub(super) fn start(&mut self, attempt: AttemptId, now: Instant) {
+        self.next_send = now + self.pacer.start(attempt, now);
+    }
+
+    /// Returns until when the lane must rest.
+    pub(super) fn finish(
+        &mut self,
+        attempt: AttemptId,
+        admission: Admission,
+        now: Instant,
+    ) -> Option<Instant> {
+        self.pacer.finish(attempt, admission, now);
+        (self.next_send > now).then_some(self.next_send)
     }
 }
 

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::concurrency::{Concurrency, Load, Room};
 use super::health::{AttemptId, BypassLimits, Health, History};
-use super::pacer::{Admission, Pacer};
+use super::pacer::{Admission, LanePacer, Pacer};
 use super::window::{Demand, HeldAs, LaneKey, Loaded, Pace, Probe, SenderKey, Window};
 use crate::contract::{Fault, Limits, Outcome, SendError};
 use crate::settings::{BATCH_DELAY, InvalidSetting, MAX_BACKOFF, Settings};
@@ -53,7 +53,7 @@ pub(super) struct Response {
     pub(super) has_progressed: bool,
     /// How many more outputs were sent than the request has messages.
     pub(super) extra_outputs: usize,
-    /// Until when the lanes rest whose messages have wasted much work.
+    /// Until when the lanes rest that are paced, or whose messages have wasted much work.
     pub(super) rests: BTreeMap<LaneKey, Instant>,
 }
 
@@ -78,6 +78,8 @@ pub(super) struct Scheduler {
     /// The sender of the first message of each request in flight.
     senders: BTreeMap<AttemptId, SenderKey>,
     pacer: Pacer,
+    /// For the backlog that was refused last. Several displace each other, and are left to `pacer`.
+    lane_pacer: Option<LanePacer>,
     /// By their due time and latest attempt, each with the end of the pause that the target wants.
     backing_off: BTreeMap<(Instant, AttemptId), (Request, Instant)>,
     /// The parts of split requests. The newest goes first.
@@ -121,6 +123,12 @@ impl Request {
 
     fn lanes(&self) -> impl Iterator<Item = &[Loaded]> {
         self.messages.chunk_by(|one, next| one.lane == next.lane)
+    }
+
+    fn only_lane(&self) -> Option<LaneKey> {
+        let first = self.messages.first()?.lane;
+        let last = self.messages.last()?.lane;
+        (first == last).then_some(first)
     }
 
     /// Parks the heavy lanes of a request that has failed, and returns them. This may empty it.
@@ -185,6 +193,7 @@ impl Scheduler {
             concurrency: Concurrency::new(),
             senders: BTreeMap::new(),
             pacer: Pacer::new(),
+            lane_pacer: None,
             backing_off: BTreeMap::new(),
             parts: Vec::new(),
             parked: BTreeMap::new(),
@@ -422,6 +431,11 @@ impl Scheduler {
         self.senders.insert(attempt, request.messages[0].sender);
         let interval = self.pacer.start(attempt, now);
         self.next_send += interval.max(self.time_at_max_rate(request.messages.len()));
+        if let Some(pacer) = &mut self.lane_pacer
+            && request.only_lane() == Some(pacer.lane)
+        {
+            pacer.start(attempt, now);
+        }
         Next::Send(attempt, request)
     }
 
@@ -444,6 +458,12 @@ impl Scheduler {
         self.senders.remove(&attempt);
         if let Some(admission) = response.admission() {
             self.pacer.finish(attempt, admission, now);
+            if let Some(lane) = request.only_lane()
+                && let Some(until) = self.pace_lane(lane, attempt, admission, now)
+            {
+                let rest = response.rests.entry(lane).or_insert(until);
+                *rest = until.max(*rest);
+            }
         }
         let unsent = response.outcomes.iter().flatten();
         let unsent =
@@ -475,6 +495,30 @@ impl Scheduler {
             panic!("{attempt:?} has left messages unsettled without an error");
         };
         self.on_failure(attempt, request, error, random, now)
+    }
+
+    /// Takes the response to a request of only this lane, and returns until when that must rest.
+    fn pace_lane(
+        &mut self,
+        lane: LaneKey,
+        attempt: AttemptId,
+        admission: Admission,
+        now: Instant,
+    ) -> Option<Instant> {
+        if !self.window.has_more(lane) {
+            return None;
+        }
+        let has_pacer = self
+            .lane_pacer
+            .as_ref()
+            .is_some_and(|pacer| pacer.lane == lane);
+        if !has_pacer {
+            if admission == Admission::Accepted {
+                return None;
+            }
+            self.lane_pacer = Some(LanePacer::new(lane, now));
+        }
+        self.lane_pacer.as_mut()?.finish(attempt, admission, now)
     }
 
     fn on_success(&mut self, attempt: AttemptId, request: &Request, now: Instant) {

@@ -552,6 +552,28 @@ async fn backlog_of_one_publisher_stays_near_the_rate_that_the_target_allows() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pace_of_one_backlog_does_not_apply_to_another() {
+    let rig = Rig::new(SINGLE);
+    rig.set(Mood::RateLimited { rate: 5, burst: 0 });
+    rig.publish(1, 100, GOOD);
+    rig.run(async {
+        wait(6).await;
+        rig.set(Mood::RateLimited {
+            rate: 1_000,
+            burst: 1_000,
+        });
+        let mut last = Offset::default();
+        for _ in 0..100 {
+            last = rig.shard().append(1, GOOD);
+        }
+        wait(1).await;
+        assert!(rig.has_accepted(last));
+        assert!(rig.totals().0 < 150, "the first backlog is not paced");
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn publisher_that_is_always_throttled_does_not_get_the_others_paced() {
     for setup in [SINGLE, BATCHED] {
         let mut deliveries = [Vec::new(), Vec::new()];
