@@ -28,6 +28,8 @@ class Relays:
         self.round_trip = 0
         # The node whose datagrams are dropped, in both directions.
         self.isolated = None
+        # The (source, target) pairs whose connections lose all datagrams.
+        self.cut_links = set()
         self.sockets = cluster.cleanup.enter_context(ExitStack())
         self.selector = self.sockets.enter_context(selectors.DefaultSelector())
         self.upstreams = {}
@@ -56,7 +58,7 @@ class Relays:
         self.enqueue(link, listener, upstream.recv(MAX_DATAGRAM_BYTES), address)
 
     def enqueue(self, link, udp, data, address):
-        if self.isolated not in link:
+        if self.isolated not in link and link not in self.cut_links:
             self.delayed.append((time.monotonic() + self.round_trip / 2, udp, data, address))
 
     def turn(self):

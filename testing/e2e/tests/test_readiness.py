@@ -1,4 +1,4 @@
-"""Check that a stalled shard leaves the nodes ready, and that a planned stop waits for catch-up."""
+"""Check which nodes a stall makes unready, and that a planned stop waits for catch-up."""
 
 import os
 import signal
@@ -7,7 +7,7 @@ import time
 
 from quorate_e2e import mqtt
 from quorate_e2e.cluster import local_cluster, wait_until
-from quorate_e2e.network import limit_paths, network_namespace
+from quorate_e2e.network import Relays, limit_paths, network_namespace
 
 STOP_WAIT = "waiting for other cores to catch up"
 # For each node, so that it writes to every shard.
@@ -61,6 +61,31 @@ def test_stalled_shard_raises_an_alarm_and_leaves_the_nodes_ready(binary):
         subscriber.subscribe("readings")
         mqtt.connect(survivors[0], "sensor").publish("readings", b"flows")
         assert subscriber.receive() == b"flows"
+
+
+def test_node_that_alone_cannot_use_a_shard_is_not_ready(binary):
+    """The replicant keeps its lease, because it still reaches four of the seven cores."""
+    settings = ["sessions.log_replicas=3", "sessions.log_shards=1"]
+    with local_cluster(binary, 7, 2, settings) as cluster:
+        relays = Relays(cluster)
+        cluster.start()
+        cluster.leader()
+        victim, bystander = cluster.replicants
+        for node in cluster.replicants:
+            mqtt.create_session(node, node.name, "commands")
+        wait_until("the replicas have spread", lambda: have_spread(cluster))
+        names = [replica["node"] for replica in shards(cluster)[0]["replicas"]]
+        replicas = [core for core in cluster.cores if core.full_name in names]
+        links = {(victim, core) for core in replicas}
+        relays.cut_links = links | {(core, victim) for core in replicas}
+
+        wait_until("the stall shows", lambda: "] delivery" in health(victim), 60)
+        wait_until("the victim is not ready", lambda: "[-] shards" in health(victim), 30)
+        assert not victim.is_ready()
+        assert bystander.is_ready()
+
+        relays.cut_links = set()
+        wait_until("the victim is ready again", victim.is_ready)
 
 
 def test_planned_stop_waits_until_the_previous_core_has_caught_up(binary, report):
