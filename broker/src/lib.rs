@@ -56,7 +56,7 @@ pub use runtime::{
 pub use state::tenant_traffic::TenantRates;
 pub use telemetry::descriptors::Descriptors;
 pub use telemetry::disconnects::Disconnect;
-pub use telemetry::health::{Condition, Health, MemoryUsage, Pressure};
+pub use telemetry::health::{Condition, Health, MemoryUsage, Pressure, ShardSuccesses};
 pub use telemetry::incidents::{DeliveryFailure, Incident, IncidentKind, RequestFailure};
 pub use telemetry::metrics::Metrics;
 pub use telemetry::reader_lag::ReaderLag;

@@ -178,6 +178,7 @@ async fn serve(
     tasks.spawn(watched_file::watch::<AccessFile>(Arc::clone(&local_node)).boxed());
     tasks.spawn(watched_file::watch::<DeclarationsFile>(Arc::clone(&local_node)).boxed());
     tasks.spawn(admin::collect_stats(Arc::clone(&local_node)).boxed());
+    tasks.spawn(admin::watch_lone_stall(Arc::clone(&local_node)).boxed());
     tasks.spawn(admin::run_rebalances(Arc::clone(&local_node)).boxed());
     tasks.spawn(admin::run_tenant_deletions(Arc::clone(&local_node)).boxed());
     tasks.spawn(admin::run_relocations(Arc::clone(&local_node)).boxed());

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::shared::Shared;
 use crate::state::mailbox::ReactorEvent;
-use crate::telemetry::health::{Condition, MemoryUsage};
+use crate::telemetry::health::{Condition, MemoryUsage, ShardSuccesses};
 use crate::util::LogThrottle;
 use crate::util::ids::ReactorNumber;
 
@@ -76,6 +76,8 @@ impl Backlog {
 struct Progress {
     count: u64,
     stalled_for: Duration,
+    /// The time since the counter last rose, with or without work.
+    since_success: Option<Duration>,
 }
 
 impl Progress {
@@ -85,6 +87,11 @@ impl Progress {
             self.stalled_for + elapsed
         } else {
             Duration::ZERO
+        };
+        self.since_success = if count == self.count {
+            self.since_success.map(|age| age + elapsed)
+        } else {
+            Some(Duration::ZERO)
         };
         self.count = count;
         (self.stalled_for >= STALLED_AFTER).then_some(self.stalled_for.as_secs())
@@ -165,6 +172,7 @@ impl Monitor {
         // A fenced node suspends delivery on purpose, and is reported as fenced.
         let is_serving = self.shared.lease.is_valid_at(self.shared.clock.now());
         let mut saturated = Vec::new();
+        let mut successes = Vec::new();
         for (shard, log_shard) in log_shards.iter().enumerate() {
             let ShardWatch {
                 writes,
@@ -186,8 +194,13 @@ impl Monitor {
             if let Some(seconds) = fetches.observe(count, has_work, elapsed) {
                 conditions.push(Condition::StalledReads { shard, seconds });
             }
+            successes.push(ShardSuccesses {
+                since_write: writes.since_success,
+                since_read: fetches.since_success,
+            });
         }
         self.shared.metrics.health.set_saturated_shards(saturated);
+        self.shared.metrics.health.set_shard_successes(successes);
     }
 }
 

@@ -2,6 +2,7 @@
 //! The monitor writes it; the reactors and the node's probes read it.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use thiserror::Error;
@@ -99,6 +100,13 @@ pub enum Condition {
     LogFull,
 }
 
+/// How long ago this node last succeeded in using a shard. `None` if it never has.
+#[derive(Clone, Copy, Debug)]
+pub struct ShardSuccesses {
+    pub since_write: Option<Duration>,
+    pub since_read: Option<Duration>,
+}
+
 #[derive(Debug, Default)]
 pub struct Health {
     /// An index into `Pressure::ALL`.
@@ -119,6 +127,8 @@ pub struct Health {
     conditions: Mutex<Vec<Condition>>,
     /// The shards that have long been slower than this node's publishers.
     saturated_shards: Mutex<Vec<u8>>,
+    /// Indexed by shard number.
+    shard_successes: Mutex<Vec<ShardSuccesses>>,
 }
 
 impl Health {
@@ -176,6 +186,14 @@ impl Health {
 
     pub(crate) fn set_saturated_shards(&self, shards: Vec<u8>) {
         *self.saturated_shards.lock() = shards;
+    }
+
+    pub fn shard_successes(&self) -> Vec<ShardSuccesses> {
+        self.shard_successes.lock().clone()
+    }
+
+    pub(crate) fn set_shard_successes(&self, successes: Vec<ShardSuccesses>) {
+        *self.shard_successes.lock() = successes;
     }
 
     /// Returns whether the reactor has answered its previous probe, so that another is to be sent.

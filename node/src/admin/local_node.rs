@@ -71,6 +71,8 @@ pub(crate) struct LocalNode {
     pub(super) started_at: Instant,
     /// Set once a planned stop has begun.
     pub(super) is_stopping: AtomicBool,
+    /// Whether this node cannot use a shard that other nodes can.
+    pub(super) is_stalled_alone: AtomicBool,
     pub(super) members: Members,
     pub(super) oidc: OidcState,
     pub(super) publishes: PublishTally,
@@ -127,6 +129,7 @@ impl LocalNode {
             files: FileStatus::default(),
             started_at: Instant::now(),
             is_stopping: AtomicBool::new(false),
+            is_stalled_alone: AtomicBool::new(false),
             oidc: OidcState::default(),
             publishes: PublishTally::default(),
             stats: StatsHistory::default(),

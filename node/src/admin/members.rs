@@ -52,6 +52,8 @@ pub(super) enum Query {
     Findings,
     /// To a core: `Stats`
     Stats { after_ms: u64 },
+    /// To a core: `Vec<String>`, the nodes that cannot use a shard that others can
+    LoneStalls,
     /// `NodeConfig`
     Config,
     /// `Vec<(String, SessionInfo)>`

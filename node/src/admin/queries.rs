@@ -27,6 +27,7 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
         Query::Report => encode(&report::local_report(node)),
         Query::Findings => encode(&Ok(check::local_findings(node))),
         Query::Stats { after_ms } => encode(&Ok(node.stats.after(after_ms))),
+        Query::LoneStalls => encode(&Ok(node.stats.findings.lock().lone_stalls.clone())),
         Query::Config => encode(&Ok(config::local_config(node))),
         Query::InTenant { tenant, query } => {
             answer_in_tenant(node, TenantId::new(tenant), *query).await

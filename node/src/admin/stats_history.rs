@@ -24,11 +24,20 @@ pub(super) struct Findings {
     pub(super) overflowing: Vec<String>,
     /// The nodes whose clients waited too long for responses in the latest sample.
     pub(super) slow: Vec<String>,
+    /// The nodes that have repeatedly been unable to use a shard that others can.
+    #[serde(default)]
+    pub(super) lone_stalls: Vec<String>,
 }
 
 impl Findings {
     pub(super) fn is_empty(&self) -> bool {
-        self.unreachable.is_empty() && self.overflowing.is_empty() && self.slow.is_empty()
+        let lists = [
+            &self.unreachable,
+            &self.overflowing,
+            &self.slow,
+            &self.lone_stalls,
+        ];
+        lists.into_iter().all(Vec::is_empty)
     }
 }
 

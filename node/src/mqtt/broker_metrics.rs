@@ -148,9 +148,9 @@ impl BrokerMetricsHandle {
         self.serving_check().into_iter().chain(failed).collect()
     }
 
-    /// Returns a line for `/readyz` for each fault of the message log. Those concern all nodes
-    /// alike, so failing their probes would only stop the traffic that does not need it. Low memory
-    /// is also only a warning while the clients that could relieve it can connect.
+    /// Returns a line for `/readyz` for each fault of the message log. Those can concern all
+    /// nodes, and failing their probes would only stop the traffic that does not need it. Low
+    /// memory is also only a warning while the clients that could relieve it can connect.
     pub(crate) fn warnings(&self) -> String {
         let lines = self.conditions().into_iter().filter_map(|condition| {
             let name = match condition {

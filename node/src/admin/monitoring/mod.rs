@@ -6,7 +6,8 @@
 //! for streams and queues, and `local_alarms` the other alarms that a node raises about itself.
 //! `tenants` decides who sees which tenant. `pacer` skips the samples of an idle cluster.
 //! `alarm_history` records when each alarm was active. `backups` watches the last backup's age. `placement` covers zones and replication.
-//! `check` adds to the alarms what matters before production.
+//! `check` adds to the alarms what matters before production. `lone_stall` finds the nodes that
+//! cannot use a shard that works.
 
 mod alarm;
 mod alarm_history;
@@ -16,6 +17,7 @@ pub(super) mod check;
 mod connectors;
 mod expiry;
 mod local_alarms;
+pub(super) mod lone_stall;
 mod metrics;
 mod objects;
 mod pacer;

@@ -1,6 +1,8 @@
 //! The `/livez` and `/readyz` health probes. They are served from memory, so that a probe does not
 //! hang when the cluster does.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::{HealthCheck, QueryParams};
@@ -70,6 +72,10 @@ async fn readyz(
     let discovery = node.discovery.as_ref();
     checks.extend(discovery.map(|discovery| discovery.health_check(is_member)));
     checks.extend(node.broker.health_checks());
+    if node.is_stalled_alone.load(Relaxed) {
+        let detail = "this node cannot use a shard that other nodes can".to_owned();
+        checks.push(check("shards", false, Some(detail)));
+    }
     let (status, text) = report(&checks, query.verbose.is_some());
     match query.verbose {
         Some(_) => (status, node.broker.warnings() + &text),

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::alarm::{
     backlog_alarm, idle_rule_alarm, limit_alarms, locked_users_alarm, refused_file_alarm,
 };
+use super::lone_stall::ShardUse;
 use super::{backups, connectors, expiry, local_alarms, scrub};
 use crate::admin::access::local_policy;
 use crate::admin::cluster::{disk_alarm, node_state};
@@ -47,6 +48,8 @@ pub(in crate::admin) struct Report {
     /// The tenant that has last lost messages for lack of space, unless it is the default one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) overflowed_tenant: Option<String>,
+    #[serde(default)]
+    pub(super) shard_use: ShardUse,
     pub(super) core: Option<CoreReport>,
 }
 
@@ -130,6 +133,7 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
     let usage = ResourceUsage::read().unwrap_or_default();
     let uptime = node.started_at.elapsed();
     let memory = broker.and_then(|broker| broker.metrics().health.memory());
+    let shard_use = broker.map(|broker| ShardUse::new(&broker.metrics().health));
     let links = broker.map_or_else(Vec::new, BrokerAdmin::degraded_links);
     let link = |(to, fault)| DegradedLink {
         to: name(to),
@@ -180,6 +184,7 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
         memory_percent: memory.map(|memory| memory.percent()),
         alarms,
         overflowed_tenant: overflowed_tenant(node),
+        shard_use: shard_use.unwrap_or_default(),
         core: None,
     };
     report.activity.uptime_ms = uptime.as_millis() as u64;

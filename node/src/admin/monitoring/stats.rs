@@ -17,6 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use utoipa_axum::routes;
 
 use super::alarm_history::{self, Observation};
+use super::lone_stall::{self, SampledNode};
 use super::pacer::{Pacer, RaftStatus};
 use super::report::{Activity, Backlog, CoreReport, Report};
 use super::topology::Survey;
@@ -165,6 +166,7 @@ struct Sampler {
     /// The previous totals of each node that responded, and its uptime at its last overflow.
     previous: BTreeMap<String, (Activity, Option<u64>)>,
     previously_unreachable: Vec<String>,
+    previous_lone_stalls: Vec<String>,
     /// By shard. A shard keeps its value until a new leader has measured it.
     backlogs: BTreeMap<u8, Backlog>,
 }
@@ -184,7 +186,10 @@ impl Sampler {
         };
         let previous = std::mem::take(&mut self.previous);
         let mut latencies = Activity::default();
-        let mut findings = Findings::default();
+        let mut findings = Findings {
+            lone_stalls: self.lone_stalls(&reports),
+            ..Findings::default()
+        };
         // The largest replica of each shard stands for the shard.
         let mut shards = BTreeMap::<u8, u64>::new();
         for (name, report) in reports {
@@ -232,6 +237,19 @@ impl Sampler {
             .unreachable
             .retain(|name| self.previously_unreachable.contains(name));
         ((!previous.is_empty()).then_some(sample), findings)
+    }
+
+    /// One sample is not enough, because the nodes do not all get over a shard's outage at once.
+    fn lone_stalls(&mut self, reports: &[(String, Report)]) -> Vec<String> {
+        let nodes = Vec::from_iter(reports.iter().map(|(name, report)| SampledNode {
+            name,
+            is_fit: report.clients_if_ready().is_some(),
+            shards: &report.shard_use,
+        }));
+        let current = lone_stall::find(&nodes);
+        let mut names = std::mem::replace(&mut self.previous_lone_stalls, current);
+        names.retain(|name| self.previous_lone_stalls.contains(name));
+        names
     }
 }
 
