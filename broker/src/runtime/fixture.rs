@@ -148,8 +148,8 @@ impl Fixture {
         }
     }
 
-    /// Adds a session that was claimed at epoch 1 and whose client is offline.
-    pub(crate) fn session(&mut self, client: &str) -> SessionKey {
+    /// Adds a session that was claimed at epoch 1 and is open, although it has no connection.
+    pub(crate) fn open_session(&mut self, client: &str) -> SessionKey {
         let mut connect = Connect::new(Version::V5, client);
         connect.session_expiry_s = Some(60);
         let limits = &self.shared.limits.get();
@@ -157,7 +157,13 @@ impl Fixture {
         let number = self.shared.session_numbers.allocate();
         let now = self.turn.now();
         let session = Session::open(params.unwrap(), number, now);
-        let key = self.sessions.insert(session, epoch(1), anonymous());
+        self.sessions.insert(session, epoch(1), anonymous())
+    }
+
+    /// Like `open_session`, but its client is offline.
+    pub(crate) fn session(&mut self, client: &str) -> SessionKey {
+        let key = self.open_session(client);
+        let now = self.turn.now();
         self.sessions
             .drive(key, Input::Closed, &mut self.connections, now);
         key

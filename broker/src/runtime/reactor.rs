@@ -2405,6 +2405,59 @@ mod tests {
         assert_eq!(reactor.turn.work(), 64 * 61);
     }
 
+    #[test]
+    fn subscribers_that_have_missed_messages_leave_in_slices_and_before_the_next_message() {
+        let count = SWEEP_SLOTS_PER_TURN + 10;
+        let mut fixture = Fixture::new();
+        for slot in 0..count {
+            let session = fixture.open_session(&format!("c{slot}"));
+            let subscription = Subscription {
+                filter: TopicFilter::new(if slot == count - 1 { "t" } else { "u" }).unwrap(),
+                since: Revision::default(),
+                params: SubscriptionParams {
+                    qos: QoS::AtLeastOnce,
+                    no_local: false,
+                    retain_as_published: false,
+                    was_logged: false,
+                    id: 0,
+                },
+            };
+            let entry = &mut fixture.sessions[session];
+            entry.connection = Some(ConnectionKey {
+                slot,
+                generation: 0,
+            });
+            let turn = &mut fixture.turn;
+            subscribe::restore_subscription(session, entry, subscription, &fixture.shared, turn);
+        }
+        let shared = Arc::new(fixture.shared);
+        let mut reactor =
+            Reactor::new(ReactorNumber::new(0), Poll::new().unwrap(), shared).unwrap();
+        reactor.sessions = fixture.sessions;
+        let sent_away = |reactor: &Reactor| {
+            let entries = (0..count).map(|slot| &reactor.sessions[SessionKey(slot)]);
+            let reason = Some(ReasonCode::UseAnotherServer);
+            entries
+                .filter(|entry| entry.session.close_reason() == reason)
+                .count() as u32
+        };
+        reactor.on_messages_lost();
+        reactor.sweep.start_turn(SWEEP_SLOTS_PER_TURN);
+        reactor.advance_sweep();
+        assert_eq!(sent_away(&reactor), SWEEP_SLOTS_PER_TURN);
+
+        let meta = message(QoS::AtLeastOnce, b"x").meta;
+        let message = MessageRef::new(meta, "t", &[], b"x");
+        reactor.delivery_handler().deliver_locally(&message);
+        assert_eq!(sent_away(&reactor), SWEEP_SLOTS_PER_TURN + 1);
+        let last = &reactor.sessions[SessionKey(count - 1)];
+        assert_eq!(last.session.inflight_messages(), 0);
+
+        reactor.sweep.start_turn(SWEEP_SLOTS_PER_TURN);
+        reactor.advance_sweep();
+        assert_eq!(sent_away(&reactor), count);
+    }
+
     /// Returns the ledger that gets their outcomes.
     fn add_due_messages(reactor: &mut Reactor, count: u64) -> Arc<AckLedger> {
         let ledger = AckLedger::new(|| {});
