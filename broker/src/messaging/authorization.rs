@@ -270,7 +270,7 @@ pub(crate) fn refuses_prefix(
 }
 
 /// Brings the session's permissions up to date. Returns false if its client is being disconnected
-/// because its credentials no longer hold.
+/// because its credentials no longer hold, or because it has missed messages.
 #[inline]
 pub(crate) fn refresh(
     session: SessionKey,
@@ -297,6 +297,10 @@ fn reload(
     let client = entry.session.client_id();
     if entry.access.update(client, &policy, version) {
         turn.emit(Effect::ReviewSubscriptions(handle));
+    }
+    if entry.access.take_has_missed_messages() && entry.connection.is_some() {
+        sessions.disconnect(session, ReasonCode::UseAnotherServer, connections, turn);
+        return false;
     }
     // An offline session keeps its messages: its client may return with a new password.
     if entry.connection.is_none() || is_authenticated(shared, &policy, entry.access.identity()) {

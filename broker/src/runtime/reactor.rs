@@ -1660,15 +1660,20 @@ impl Reactor {
     }
 
     /// Disconnects the subscribers that may have missed messages, so that they notice. Persistent
-    /// sessions get their QoS 1 and 2 messages from the log.
+    /// sessions get their QoS 1 and 2 messages from the log. A sweep reaches those that get no
+    /// further message.
     fn on_messages_lost(&mut self) {
-        let mut subscribers = self.sessions.handles();
-        subscribers.retain(|session| {
-            let entry = &self.sessions[session.key];
-            entry.persistent.is_none() && entry.filters.len() > 0
-        });
-        let reason = DisconnectReason::new(ReasonCode::UseAnotherServer);
-        self.disconnect_each(subscribers, reason);
+        let slots = self.sessions.slot_count();
+        for slot in 0..slots {
+            if let Some(entry) = self.sessions.get_mut(SessionKey(slot))
+                && entry.connection.is_some()
+                && entry.persistent.is_none()
+                && entry.filters.len() > 0
+            {
+                entry.access.on_messages_missed();
+            }
+        }
+        self.sweep.restart(slots);
     }
 
     fn on_tail_batch(&mut self, batch: &Arc<TailBatch>, delivered: usize) {

@@ -38,6 +38,8 @@ pub(crate) struct SessionAccess {
     restrictions: Option<Box<Restrictions>>,
     /// False if the client may receive everything that its subscriptions match.
     checks_deliveries: bool,
+    /// The client must be disconnected before it gets another message, so that it notices a gap.
+    has_missed_messages: bool,
 }
 
 #[derive(Debug)]
@@ -66,12 +68,14 @@ impl SessionAccess {
             policy_version: 0,
             restrictions: None,
             checks_deliveries: false,
+            has_missed_messages: false,
         }
     }
 
     /// Adopts the identity of a new connection. Call `update` before the next check.
     pub(crate) fn set_identity(&mut self, identity: Identity) {
         self.identity = identity;
+        self.has_missed_messages = false;
         self.policy_version = 0;
         if let Some(restrictions) = &mut self.restrictions {
             restrictions.is_outdated = true;
@@ -82,6 +86,16 @@ impl SessionAccess {
     pub(crate) fn set_principal(&mut self, principal: Principal) {
         self.identity.principal = Some(Box::new(principal));
         self.policy_version = 0;
+    }
+
+    /// Makes the next refresh of the permissions, which precedes any delivery, end the connection.
+    pub(crate) const fn on_messages_missed(&mut self) {
+        self.has_missed_messages = true;
+        self.policy_version = 0;
+    }
+
+    pub(crate) const fn take_has_missed_messages(&mut self) -> bool {
+        mem::replace(&mut self.has_missed_messages, false)
     }
 
     pub(crate) const fn identity(&self) -> &Identity {
