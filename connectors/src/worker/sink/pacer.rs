@@ -13,7 +13,7 @@ use super::window::LaneKey;
 const ROUND: Duration = Duration::from_secs(1);
 /// More than the backoff lets one publisher cause in a round.
 const MIN_REFUSALS: u32 = 16;
-/// The same two for a pace that applies to only one lane, whose requests are fewer.
+/// These replace `ROUND` and `MIN_REFUSALS` in a `LanePacer`, which sees fewer requests.
 const LANE_ROUND: Duration = Duration::from_secs(2);
 const MIN_LANE_REFUSALS: u32 = 4;
 /// Pacing starts after this many rounds in a row with many refusals. The first has used up the
