@@ -2,6 +2,8 @@
 
 use quorate_model::access::RuleId;
 use quorate_mqtt::packet::Publish;
+use quorate_sim::engine::fault::FaultKind;
+use quorate_sim::scenarios::full_cluster::plan::FullClusterPlan;
 use quorate_test_support::client::message;
 
 use super::*;
@@ -153,5 +155,32 @@ fn delayed_message_is_retained_wherever_its_author_is_connected() {
             sim.subscribed(2, "subscriber", topic)
                 .expect_message(topic, b"late");
         }
+    });
+}
+
+/// The node is the only core too, so nothing but its log remembers what it has published.
+#[test]
+fn planned_stop_during_a_burst_publishes_no_delayed_message_twice() {
+    const COUNT: u64 = 100;
+    let plan = FullClusterPlan {
+        cores_serve: true,
+        ..cluster(1, 0)
+    };
+    run(plan, |sim| {
+        let stream = create(sim, "s", spec(ObjectKind::Stream, "t"));
+        let mut client = sim.subscribed(1, "client", "t/a");
+        for _ in 0..COUNT {
+            client.publish(&qos1("$delayed/3/t/a", b""));
+        }
+        client.expect_message("t/a", b"");
+        drop(client);
+        let stop = sim.inject(FaultKind::Stop { node: 1 });
+        sim.wait_until("the node has stopped", || sim.machine(1).node().is_none());
+        sim.heal(stop);
+        sim.wait_healthy();
+        sim.wait_until("all have been published", || {
+            stats(sim, ObjectId::DELAYED).held.messages == 0
+        });
+        assert_eq!(stats(sim, stream).held.messages, COUNT);
     });
 }
