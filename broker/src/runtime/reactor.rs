@@ -409,9 +409,9 @@ impl Reactor {
             .min()
     }
 
-    /// Whether the event loop can exit: all connections are closed, published wills have been
-    /// removed, and the other reactors have stopped choosing this one's sessions for shared
-    /// subscription messages that a peer could take.
+    /// Whether the event loop can exit: all connections are closed, published wills and delayed
+    /// messages have been removed, and the other reactors have stopped choosing this one's sessions
+    /// for shared subscription messages that a peer could take.
     pub(crate) fn is_finished(&self) -> bool {
         if self.all_drained_at == MonotonicTime::NEVER || !self.connections.is_empty() {
             return false;
@@ -420,7 +420,8 @@ impl Reactor {
             && !self.inbox.has_work(&self.turn)
             && self.postponed_redispatches.is_empty()
             && !self.releases.has_active_wills()
-            && !self.queues.has_unreported();
+            && !self.queues.has_unreported()
+            && !self.queues.has_uncommitted_delayed();
         // The timeout is needed because the reactor may never become idle: peers can keep filling
         // the mailbox, and removing a will requires a quorum.
         is_idle || self.turn.now() >= self.all_drained_at.plus_millis(MAX_DRAIN_WAIT_MS)

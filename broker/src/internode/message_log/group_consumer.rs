@@ -314,6 +314,12 @@ impl GroupConsumer {
         self.groups.get(group).map_or(0, |state| state.held.len())
     }
 
+    /// Whether any of the group's messages has no outcome yet, or an ack that may be uncommitted.
+    pub(crate) fn has_uncommitted(&self, group: &TopicFilter) -> bool {
+        let state = self.groups.get(group);
+        state.is_some_and(|state| !state.held.is_empty() || !state.acked.is_empty())
+    }
+
     fn is_node_full(&self) -> bool {
         self.node_bytes.load(Ordering::Relaxed) >= MAX_NODE_BYTES
     }

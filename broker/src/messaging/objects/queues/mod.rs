@@ -262,6 +262,14 @@ impl Queues {
         self.consumers.any(GroupConsumer::has_unreported)
     }
 
+    /// Whether a delayed message could be published a second time if this reactor exited. The
+    /// leader forgets uncommitted acks when it stops too.
+    pub(crate) fn has_uncommitted_delayed(&self) -> bool {
+        let key = ObjectId::DELAYED.key();
+        self.consumers
+            .any(|consumer| consumer.has_uncommitted(&key))
+    }
+
     pub(super) fn excuse(&mut self, id: OutletId) {
         if let Some(member) = self.members.get_mut(&id) {
             member.is_excused = true;
