@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quorate_outbound::explain_handshake_error;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -47,7 +48,7 @@ impl Endpoint {
         let Some(config) = &self.tls else {
             return Ok(Box::new(stream));
         };
-        let failed = |error| Error::Tls(self.to_string(), error);
+        let failed = |error| Error::Tls(self.to_string(), explain_handshake_error(error));
         let name = ServerName::try_from(host.to_owned());
         let name = name.map_err(|error| failed(io::Error::other(error)))?;
         let connector = TlsConnector::from(Arc::clone(config));

@@ -26,7 +26,7 @@ use tower_service::Service;
 use crate::error::{HttpError, flatten};
 use crate::proxy::{InvalidProxy, Proxies, bare_host};
 use crate::reach::Reach;
-use crate::tls::TlsOptions;
+use crate::tls::{TlsOptions, explain_handshake_error};
 
 /// For connecting through a proxy, including TLS. Shorter than a sink's connection test and its
 /// default timeout, whose errors would not name the proxy.
@@ -135,9 +135,9 @@ impl Connector {
         };
         match tls.connect(name.clone(), stream).await {
             Ok(stream) => Ok(Box::new(stream)),
-            Err(source) => Err(HttpError::Handshake {
+            Err(error) => Err(HttpError::Handshake {
                 server: self.to_string(),
-                source,
+                source: explain_handshake_error(error),
             }),
         }
     }

@@ -32,4 +32,6 @@ pub use self::error::HttpError;
 pub use self::proxy::{InvalidProxy, Proxies};
 pub use self::reach::{AllowList, Reach};
 pub use self::resolver::{RESOLVER, Resolver};
-pub use self::tls::{Identity, Pem, TlsError, TlsOptions, TlsPart, Trust, provider};
+pub use self::tls::{
+    Identity, Pem, TlsError, TlsOptions, TlsPart, Trust, explain_handshake_error, provider,
+};

@@ -1,8 +1,8 @@
 //! The cryptography of all connections, and the TLS configuration of a client.
 
-use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
+use std::{fmt, io};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -10,12 +10,15 @@ use rustls::crypto::{
     CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
 };
 use rustls::server::ParsedCertificate;
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
 use crate::chain::check_chain_limits;
-use crate::x509_v1::V1Certificate;
+use crate::x509_v1::{V1Certificate, V1Refusal};
 
 static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
@@ -131,12 +134,38 @@ impl<'a> TlsOptions<'a> {
         let Some(Identity { cert, key }) = self.identity else {
             return Ok(builder.with_no_client_auth());
         };
-        builder
-            .with_client_auth_cert(cert.certificates(TlsPart::Cert)?, key.private_key()?)
-            .map_err(|error| TlsError {
-                part: TlsPart::Key,
-                reason: format!("cannot use {key} as the key of the certificate: {error}"),
-            })
+        let certified = certify(cert.certificates(TlsPart::Cert)?, key.private_key()?);
+        let certified = certified.map_err(|error| TlsError {
+            part: TlsPart::Key,
+            reason: format!("cannot use {key} as the key of the certificate: {error}"),
+        })?;
+        Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified))))
+    }
+}
+
+/// Like `CertifiedKey::from_der`, but the certificate may have X.509 version 1. Whether that is
+/// acceptable is the server's decision.
+fn certify(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<CertifiedKey, rustls::Error> {
+    let Some(certificate) = chain.first().and_then(|der| V1Certificate::parse(der)) else {
+        return CertifiedKey::from_der(chain, key, &provider());
+    };
+    let key = provider().key_provider.load_private_key(key)?;
+    if key.public_key().is_some_and(|own| own != certificate.key()) {
+        return Err(rustls::InconsistentKeys::KeyMismatch.into());
+    }
+    Ok(CertifiedKey::new(chain, key))
+}
+
+/// Rewords a failed handshake if rustls would show its cause in Rust's debug format.
+pub fn explain_handshake_error(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(CertificateError::Other(cause))) => {
+            io::Error::new(error.kind(), format!("invalid peer certificate: {cause}"))
+        }
+        _ => error,
     }
 }
 
@@ -237,9 +266,8 @@ impl ServerCertVerifier for ServerVerifier {
         };
         check_chain_limits(end_entity, intermediates)?;
         let algorithms = self.algorithms.all;
-        if let Some(ca_setting) = self.v1_ca_setting
-            && let Some(certificate) = V1Certificate::parse(end_entity)
-        {
+        if let Some(certificate) = V1Certificate::parse(end_entity) {
+            let ca_setting = self.v1_ca_setting.ok_or(V1Refusal::NotAllowed)?;
             certificate.verify(roots, ca_setting, algorithms, now)?;
             certificate.verify_name(name)?;
         } else {

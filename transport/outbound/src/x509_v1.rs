@@ -20,7 +20,9 @@ use x509_parser::x509::{X509Name, X509Version};
 
 /// The values name the setting that holds the trusted CAs.
 #[derive(Debug, thiserror::Error)]
-enum V1Refusal {
+pub(crate) enum V1Refusal {
+    #[error("it has X.509 version 1, which only a bridge with allow_v1_certificates accepts")]
+    NotAllowed,
     #[error("it has X.509 version 1, so its issuer itself must be in {0}")]
     UnknownIssuer(&'static str),
     #[error("it has X.509 version 1, so its issuer must not have name constraints")]
@@ -62,7 +64,7 @@ impl<'a> V1Certificate<'a> {
         self.0.raw_serial()
     }
 
-    fn key(&self) -> SubjectPublicKeyInfoDer<'_> {
+    pub(crate) fn key(&self) -> SubjectPublicKeyInfoDer<'_> {
         SubjectPublicKeyInfoDer::from(self.0.public_key().raw)
     }
 

@@ -1,9 +1,11 @@
-//! A bridge's TLS handshake with a broker whose certificate has X.509 version 1.
+//! A bridge's TLS with certificates of X.509 version 1.
 
+use std::io;
 use std::sync::Arc;
 
 use data_encoding::BASE64;
 use quorate_model::object::{ConnectorSpec, Options};
+use quorate_outbound::{Identity, Pem, TlsOptions, Trust, explain_handshake_error};
 use ring::rand::SystemRandom;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use rustls::pki_types::{PrivateKeyDer, ServerName};
@@ -71,15 +73,19 @@ impl Party {
     }
 }
 
+fn pem(label: &str, der: &[u8]) -> String {
+    let encoded = BASE64.encode(der);
+    format!("-----BEGIN {label}-----\n{encoded}\n-----END {label}-----\n")
+}
+
 /// The TLS client of a bridge to `host` that trusts `ca`.
 fn client(host: &str, ca: &Party, allows_v1: bool) -> Connection {
     let mut spec = ConnectorSpec {
         url: format!("mqtts://{host}"),
         ..ConnectorSpec::default()
     };
-    let encoded = BASE64.encode(&ca.certify(ca));
-    let pem = format!("-----BEGIN CERTIFICATE-----\n{encoded}\n-----END CERTIFICATE-----\n");
-    spec.options.set("tls_ca", &pem);
+    spec.options
+        .set("tls_ca", &pem("CERTIFICATE", &ca.certify(ca)));
     if allows_v1 {
         spec.options.set("allow_v1_certificates", "true");
     }
@@ -147,5 +153,36 @@ fn bridge_accepts_a_v1_certificate_only_if_allowed_signed_owned_and_for_its_host
             let result = handshake(client(host, &ca, allows_v1), server);
             assert_eq!(result.is_ok(), is_accepted, "{host}: {result:?}");
         }
+    }
+}
+
+#[test]
+fn refusal_of_a_v1_certificate_names_the_option_that_accepts_it() {
+    let ca = Party::new("ca");
+    let broker = Party::new("broker.test");
+    let [server, _] = servers(&ca.certify(&broker), &broker);
+    let error = handshake(client("broker.test", &ca, false), server).unwrap_err();
+    let text = explain_handshake_error(io::Error::other(error)).to_string();
+    assert!(
+        text.ends_with("with allow_v1_certificates accepts"),
+        "{text}"
+    );
+}
+
+#[test]
+fn client_certificate_may_have_version_1_but_needs_its_own_key() {
+    let ca = Party::new("ca");
+    let bridge = Party::new("bridge");
+    let certificate = pem("CERTIFICATE", &ca.certify(&bridge));
+    for (owner, is_usable) in [(&bridge, true), (&ca, false)] {
+        let key = pem("PRIVATE KEY", &owner.pkcs8);
+        let options = TlsOptions {
+            trust: Trust::AnyCertificate,
+            identity: Some(Identity {
+                cert: Pem::Text(&certificate),
+                key: Pem::Text(&key),
+            }),
+        };
+        assert_eq!(options.client_config().is_ok(), is_usable);
     }
 }
