@@ -1,6 +1,8 @@
 """A paho client on an asyncio loop, which reconnects and records all that happens to it."""
 
+import _ssl
 import asyncio
+import ctypes
 import itertools
 import json
 import os
@@ -32,6 +34,10 @@ HANDSHAKE_SECONDS = 30
 LINGER_SECONDS = 3
 WRITE_RETRY_SECONDS = 0.01
 USE_ANOTHER_SERVER = 0x9C
+
+# Python leaves a socket's failure in OpenSSL's error queue, which belongs to the thread. Later
+# reads from healthy sockets would report it as their own. `_ssl` has no file if it is built in.
+clear_tls_errors = ctypes.CDLL(getattr(_ssl, "__file__", None)).ERR_clear_error
 
 
 class Paho(paho.Client):
@@ -144,6 +150,7 @@ class Client:
                 )
                 await handshake(stream)
         except OSError as error:
+            clear_tls_errors()
             stream.close()
             self.record_ending(Ending.DROPPED, repr(error))
             self.closed.set()
@@ -259,6 +266,7 @@ class Client:
         self.workload.ledger.deliveries.append(Delivery(self.consumer, number, monotonic()))
 
     def on_socket_close(self, _paho, _data, stream):
+        clear_tls_errors()
         self.loop.remove_reader(stream.fileno())
 
     def on_disconnect(self, _paho, _data, _flags, reason, _properties):
