@@ -13,6 +13,7 @@ from collections import deque
 
 from quorate_e2e import mqtt
 from quorate_e2e.cluster import HOST
+from quorate_e2e.tls_errors import clear_tls_errors
 
 IP_BIND_ADDRESS_NO_PORT = 24
 # Keeps the loop reading responses while thousands of devices wait to dial.
@@ -163,6 +164,7 @@ class Storm:
         except BlockingIOError, ssl.SSLWantReadError:
             pass
         except OSError, mqtt.Refused:
+            clear_tls_errors()
             if connection.is_pending:
                 self.refusals += 1
             else:

@@ -1,8 +1,6 @@
 """A paho client on an asyncio loop, which reconnects and records all that happens to it."""
 
-import _ssl
 import asyncio
-import ctypes
 import itertools
 import json
 import os
@@ -26,6 +24,7 @@ from quorate_e2e.field_trial.ledger import (
     Operation,
     Request,
 )
+from quorate_e2e.tls_errors import clear_tls_errors
 
 BACKOFF_SECONDS = (0.1, 0.5)
 # HAProxy's log identifies a connection by its address. The kernel would soon pick a port twice.
@@ -34,10 +33,6 @@ HANDSHAKE_SECONDS = 30
 LINGER_SECONDS = 3
 WRITE_RETRY_SECONDS = 0.01
 USE_ANOTHER_SERVER = 0x9C
-
-# Python leaves a socket's failure in OpenSSL's error queue, which belongs to the thread. Later
-# reads from healthy sockets would report it as their own. `_ssl` has no file if it is built in.
-clear_tls_errors = ctypes.CDLL(getattr(_ssl, "__file__", None)).ERR_clear_error
 
 
 class Paho(paho.Client):
