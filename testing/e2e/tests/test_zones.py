@@ -124,7 +124,9 @@ def test_running_cluster_converges_and_survives_each_zone(binary, report):
             cluster.start(members)
         traffic.check_delivery()
         wait_until("the metric is 1", lambda: cores[0].metric("quorate_tolerates_zone_loss") == 1)
-        assert "SURVIVES any zone or any core" in replicant.cli("cluster", "status")
+        # The metric comes from a sample, which may be older than the last restart.
+        survival = "SURVIVES any zone or any core"
+        wait_until(survival, lambda: survival in replicant.cli("cluster", "status"))
 
 
 def test_more_replicas_wait_until_the_backlogs_fit(binary):
