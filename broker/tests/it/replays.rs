@@ -3,7 +3,8 @@
 
 use quorate_broker::{Broker, ControlPlane, Peers};
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
+use quorate_mqtt::packet::{Acknowledgement, Connect, Packet, SubscriptionOptions};
+use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use crate::support::{
@@ -173,6 +174,55 @@ fn replays_of_many_filters_resume_on_another_node() {
         let mut received = receive_topics(client, FILTERS);
         received.sort_unstable();
         assert_eq!(received, topics);
+    });
+}
+
+/// The client of a rolled back session may hold any packet ID, until it has answered a PUBREL.
+#[test]
+fn rolled_back_replay_releases_its_packet_ids_also_after_a_failover() {
+    // More than one window.
+    const RETAINED: usize = 100;
+    let broker = TestBroker::start();
+    broker.control_plane.enable_message_log();
+    broker.control_plane.grant_as_rolled_back_and_failed_over();
+    let mut publisher = broker.client(Version::V5, "publisher");
+    for number in 0..RETAINED {
+        let topic = format!("many/{number}");
+        publisher.publish(&retained_message(&topic, QoS::ExactlyOnce, b"retained"));
+    }
+    publisher.disconnect();
+    let connect = persistent_connect(Version::V5, "client");
+    let mut client = broker.subscriber_with(&connect, "many/+", QoS::ExactlyOnce);
+    let unanswered = client.receive();
+    assert!(matches!(unanswered.packet(), Packet::PubRel(_)));
+    client.close_without_disconnect();
+    broker.control_plane.wait_for_offline_session("client");
+    move_session(broker, &connect, |client| {
+        let mut released = Vec::new();
+        let mut topics = Vec::new();
+        while topics.len() < RETAINED {
+            let received = client.receive();
+            match received.packet() {
+                Packet::PubRel(pubrel) => {
+                    released.push(pubrel.packet_id);
+                    client.send(&Packet::PubComp(pubrel));
+                }
+                Packet::Publish(publish) => {
+                    let packet_id = publish.packet_id.unwrap();
+                    assert!(
+                        released.contains(&packet_id),
+                        "{packet_id:?} is not released"
+                    );
+                    topics.push(publish.topic.to_owned());
+                    let pubrec = Acknowledgement::new(packet_id, ReasonCode::Success);
+                    client.send(&Packet::PubRec(pubrec));
+                }
+                other => panic!("unexpected {other:?}"),
+            }
+        }
+        topics.sort_unstable();
+        topics.dedup();
+        assert_eq!(topics.len(), RETAINED);
     });
 }
 

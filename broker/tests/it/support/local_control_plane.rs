@@ -49,6 +49,8 @@ pub(crate) struct LocalControlPlane {
     is_unavailable: AtomicBool,
     /// Whether `view` returns without calling its closure.
     is_view_hidden: AtomicBool,
+    /// See [`Self::grant_as_rolled_back_and_failed_over`].
+    alters_grants: AtomicBool,
     /// The queued proposals while commits are paused; `None` otherwise.
     paused_queue: Mutex<Option<VecDeque<PendingProposal>>>,
     proposal_count: AtomicUsize,
@@ -68,6 +70,7 @@ impl LocalControlPlane {
             state: Mutex::new((ClusterState::new(7), 0)),
             is_unavailable: AtomicBool::new(false),
             is_view_hidden: AtomicBool::new(false),
+            alters_grants: AtomicBool::new(false),
             paused_queue: Mutex::default(),
             proposal_count: AtomicUsize::new(0),
             held_watermark: Mutex::default(),
@@ -212,6 +215,12 @@ impl LocalControlPlane {
         self.is_view_hidden.store(is_view_hidden, Ordering::SeqCst);
     }
 
+    /// From now on, grants each session as if it had been through a restore, and its previous node
+    /// had failed, so that the client may have any retained message that its checkpoint lists.
+    pub(crate) fn grant_as_rolled_back_and_failed_over(&self) {
+        self.alters_grants.store(true, Ordering::SeqCst);
+    }
+
     /// Simulates another node that applies no further entries, until `release_watermark`.
     pub(crate) fn hold_watermark(&self) {
         let watermark = self.watermark();
@@ -325,9 +334,20 @@ impl LocalControlPlane {
     fn apply(&self, commands: Vec<Command>) -> Committed {
         let applied = self.apply_as(1, 1, commands);
         let outcome = applied.outcomes.into_iter().next().unwrap();
+        let mut replies = outcome.unwrap().replies;
+        for reply in &mut replies {
+            if let Reply::SessionClaimed(grant) = reply
+                && self.alters_grants.load(Ordering::SeqCst)
+            {
+                grant.is_rolled_back = true;
+                if let Some(replay) = &mut grant.checkpoint.replay {
+                    replay.cursor.sent = Offset::MAX;
+                }
+            }
+        }
         Committed {
             revision: applied.revision,
-            replies: outcome.unwrap().replies,
+            replies,
         }
     }
 
