@@ -22,7 +22,9 @@
 //! before the subscription and arrived as a hint, because that copy lacked the RETAIN flag.
 //!
 //! A persistent session's QoS 1 and 2 messages pass through its `ReplayWindow`, so that another
-//! node can resend them, even if they have been replaced meanwhile.
+//! node can resend them, even if they have been replaced meanwhile. That node cannot release their
+//! packet IDs, because the client may have the messages. A rolled back session therefore releases
+//! the IDs of its QoS 2 messages before a scan adds them to the window.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::num::NonZeroU32;
@@ -31,6 +33,7 @@ use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::retained::scan::ScanResult;
 use quorate_model::retained::{QoS, Retained};
 use quorate_model::session::replay::{ReplayKey, ReplayedMessage};
+use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::message::{MessageMeta, MessageRef};
@@ -332,21 +335,77 @@ impl ReplayHandler<'_> {
         self.sessions[session].trim_replay_window();
     }
 
-    /// Sends one PUBREL for each new QoS 2 message in the window.
+    /// Sends one PUBREL for each unsent QoS 2 message of a restored window, whose checkpoint can be
+    /// from before the session was rolled back.
     fn release_packet_ids(&mut self, session: SessionKey) {
-        let entry = &mut self.sessions[session];
-        let Some(window) = entry.replay_window() else {
+        let Some(window) = self.sessions[session].replay_window() else {
             return;
         };
         let unreleased = window.take_unreleased();
-        if unreleased.is_empty() {
+        self.send_releases(session, &unreleased);
+    }
+
+    fn send_releases(&mut self, session: SessionKey, positions: &[LogPosition]) {
+        if positions.is_empty() {
             return;
         }
-        for position in unreleased {
+        let entry = &mut self.sessions[session];
+        for position in positions {
             entry.session.release_packet_id(position.packet_id);
         }
         self.sessions
             .notify(session, Input::Writable, self.connections, self.turn);
+    }
+
+    fn must_release_ahead(&self, session: SessionKey, cursor: &RetainedCursor) -> bool {
+        cursor.qos == QoS::ExactlyOnce && self.sessions[session].session.is_rolled_back()
+    }
+
+    /// Releases the packet IDs of the next `count` messages to be added to the window. Returns
+    /// whether that has sent a PUBREL, for whose PUBCOMP the scan must wait.
+    fn release_ahead(&mut self, session: SessionKey, count: usize) -> bool {
+        let Some(persistent) = &mut self.sessions[session].persistent else {
+            return false;
+        };
+        let unreleased = persistent.open_replay_window().take_unreleased_ahead(count);
+        self.send_releases(session, &unreleased);
+        !unreleased.is_empty()
+    }
+
+    /// Whether the client has yet to answer a PUBREL of [`Self::release_ahead`].
+    fn awaits_release_ahead(&self, session: SessionKey) -> bool {
+        let Some(window) = self.window(session) else {
+            return false;
+        };
+        let session = &self.sessions[session].session;
+        window
+            .released_ahead()
+            .any(|position| session.is_in_flight(position.packet_id))
+    }
+
+    /// The most messages that the scan's next step can add to the window, up to its last one at
+    /// QoS 2.
+    fn count_through_last_qos2(
+        &mut self,
+        view: &ClusterView,
+        filter: &TopicFilter,
+        after: Option<&TopicName>,
+        cursor: &RetainedCursor,
+    ) -> usize {
+        let mut added = 0;
+        let mut count = 0;
+        let scan = view.for_each_retained(filter, after, MAX_TOPICS_PER_SCAN, |_, retained| {
+            let qos = retained.message.qos;
+            if qos != QoS::AtMostOnce && !cursor.is_delivered_by_log(retained) {
+                added += 1;
+                if qos == QoS::ExactlyOnce {
+                    count = added;
+                }
+            }
+            true
+        });
+        self.replays.charge(scan.visited);
+        count
     }
 
     /// Whether the client has yet to answer a PUBREL of [`Self::release_packet_ids`].
@@ -419,6 +478,7 @@ impl ReplayHandler<'_> {
             return;
         };
         while self.can_scan(session)
+            && !self.awaits_release_ahead(session)
             && let Some((key, cursor, delivered_live)) = cursors.current()
             && !self.follows_reserved_scan(session, key)
         {
@@ -457,7 +517,11 @@ impl ReplayHandler<'_> {
         cursor: &mut RetainedCursor,
         delivered_live: &DeliveredLive,
     ) -> bool {
+        let must_release = self.must_release_ahead(session, cursor);
         if cursor.is_scan_done {
+            if must_release && self.release_ahead(session, cursor.deferred_topics.len()) {
+                return false;
+            }
             return self.replay_deferred_topics(session, cursor, delivered_live);
         }
         let control = &*self.shared.control;
@@ -467,8 +531,17 @@ impl ReplayHandler<'_> {
             visited: 0,
             stopped_at: None,
         };
+        let mut is_releasing = false;
         control.view(&mut |view| {
             let after = after.as_ref();
+            // In the same view as the scan, which thus finds no further message.
+            if must_release {
+                let count = self.count_through_last_qos2(view, filter, after, cursor);
+                is_releasing = self.release_ahead(session, count);
+                if is_releasing {
+                    return;
+                }
+            }
             // The closure returns whether to continue scanning.
             scan = view.for_each_retained(filter, after, MAX_TOPICS_PER_SCAN, |topic, retained| {
                 let shared = self.shared;
@@ -498,6 +571,10 @@ impl ReplayHandler<'_> {
             });
         });
         self.replays.charge(scan.visited + SCAN_OVERHEAD_TOPICS);
+        if is_releasing {
+            cursor.last_topic = after;
+            return false;
+        }
         cursor.last_topic = scan.stopped_at;
         if cursor.last_topic.is_some() {
             return false;

@@ -543,7 +543,11 @@ impl PersistentSession {
 
     /// Frees an empty window, and returns whether the replays need a checkpoint now.
     pub(crate) fn settle_replays(&mut self, has_scans: bool) -> bool {
-        self.replay.take_if(|window| window.is_empty());
+        self.replay.take_if(|window| {
+            // A scan would otherwise release the same packet IDs again and again.
+            let keeps_releases = has_scans && window.released_ahead().next().is_some();
+            window.is_empty() && !keeps_releases
+        });
         match &self.replay {
             Some(window) => window.needs_checkpoint(),
             // The replays have finished, and must not be resumed.

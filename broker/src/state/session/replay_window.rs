@@ -37,7 +37,8 @@ pub(crate) struct ReplayWindow {
     next_unsent: Offset,
     /// A previous node may have sent the messages before this offset.
     maybe_sent: Offset,
-    /// A rolled back session has scheduled the PUBRELs for the messages before this offset.
+    /// A rolled back session has scheduled the PUBRELs for the QoS 2 messages before this offset.
+    /// It can be past the window's end, but by no more than the window has room for.
     next_unreleased: Offset,
     durability: Durability,
     /// The first scan that starts after each SUBACK, with the slot of its pending SUBSCRIBE.
@@ -152,6 +153,26 @@ impl ReplayWindow {
         unreleased
     }
 
+    /// Like [`Self::take_unreleased`], for the next `count` messages to be added, as far as they fit.
+    pub(crate) fn take_unreleased_ahead(&mut self, count: usize) -> Vec<LogPosition> {
+        let start = self.end().max(self.next_unreleased);
+        let length = MAX_MESSAGES.min(self.messages.len() + count);
+        let end = Offset::new(self.first.get() + length as u64);
+        if start < end {
+            self.next_unreleased = end;
+        }
+        positions(start, end).collect()
+    }
+
+    /// The positions that [`Self::take_unreleased_ahead`] has returned, and no message has yet.
+    pub(crate) fn released_ahead(&self) -> impl Iterator<Item = LogPosition> {
+        positions(self.end(), self.next_unreleased)
+    }
+
+    fn end(&self) -> Offset {
+        Offset::new(self.first.get() + self.messages.len() as u64)
+    }
+
     pub(crate) fn mark_sent(&mut self) {
         self.next_unsent = self.next_unsent.next();
     }
@@ -239,4 +260,8 @@ impl ReplayWindow {
         let is_finished = checkpoint.messages.is_empty() && checkpoint.position.is_none();
         (!is_finished).then(|| Box::new(checkpoint))
     }
+}
+
+fn positions(start: Offset, end: Offset) -> impl Iterator<Item = LogPosition> {
+    (start.get()..end.get()).map(|offset| LogPosition::replayed(Offset::new(offset)))
 }
