@@ -205,6 +205,55 @@ fn stopped_core_is_backed_up_also_after_a_restore() {
     expect_numbers(&mut resume(node.mqtt_address(), "device"), 10);
 }
 
+/// A recovery rebuilds the stores in the same way, from the replicas that have survived.
+#[test]
+fn rebuild_keeps_the_partitions_that_its_catalog_has_missed() {
+    let directory = tempfile::tempdir().unwrap();
+    let older = directory.path().join("older");
+    let file = directory.path().join("backup");
+    let mut node = Node::start_serving(directory.path(), "one", Vec::new());
+    node.cli("queue create jobs -t jobs --ordered")
+        .expect_success();
+    publish_numbers(node.mqtt_address(), "jobs", 0..5);
+    node.terminate();
+    let copied = Command::new("cp")
+        .arg("-a")
+        .arg(&node.dir)
+        .arg(&older)
+        .status();
+    assert!(copied.unwrap().success());
+    node.start();
+    wait_serving(&node);
+    for (partitions, numbers) in [(3, 5..10), (2, 10..15)] {
+        let update = format!("queue update jobs --partitions {partitions}");
+        node.cli(&update).expect_success();
+        publish_numbers(node.mqtt_address(), "jobs", numbers);
+    }
+    node.terminate();
+
+    // Combine the older cluster state with the newer shards.
+    let entries = fs::read_dir(&older).unwrap();
+    let mut names = entries.map(|entry| entry.unwrap().file_name());
+    let store = names.find(|name| name.to_string_lossy().starts_with("raft-"));
+    let shards = Path::new(&store.unwrap()).join("messages");
+    fs::remove_dir_all(older.join(&shards)).unwrap();
+    fs::rename(node.dir.join(&shards), older.join(&shards)).unwrap();
+    fs::remove_dir_all(&node.dir).unwrap();
+    let create = format!(
+        "backup create {} --from {}",
+        file.display(),
+        older.display()
+    );
+    node.cli(&create).expect_success();
+    restore(&node, &file).expect_success();
+    node.start();
+    wait_serving(&node);
+
+    publish_numbers(node.mqtt_address(), "jobs", 15..20);
+    let mut worker = subscribed(node.mqtt_address(), "worker", "$queue/jobs/#");
+    expect_numbers(&mut worker, 20);
+}
+
 #[test]
 fn damaged_backups_and_used_directories_are_refused() {
     let directory = tempfile::tempdir().unwrap();
