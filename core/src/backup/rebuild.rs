@@ -155,7 +155,9 @@ pub(crate) fn write_stores(
     next: NextRecord<'_>,
     plan: &Rebuild,
 ) -> Result<Contents, BackupError> {
-    let (mut reader, state) = Reader::start(next)?;
+    let (mut reader, mut state) = Reader::start(next)?;
+    state.use_prepared_object_shards();
+    let mut missed_partitions = Vec::new();
     let metadata = platform.open_store(store)?;
     for shard in 0..shard_count(&state) {
         let engine = platform
@@ -180,8 +182,10 @@ pub(crate) fn write_stores(
         let mut objects = ObjectTables::default();
         if state.view().is_object_shard(shard) {
             objects = reader.request_objects()?;
-            let catalog = state.view().catalog_of(shard);
-            objects.rebuild(&catalog.unwrap_or_default(), plan.time);
+            let catalog = state.view().catalog_of(shard).unwrap_or_default();
+            objects.rebuild(&catalog, plan.time);
+            let missed = objects.ids().filter(|id| !catalog.contains(*id));
+            missed_partitions.extend(missed.map(|id| (id, catalog.shard())));
         }
         let mut initial =
             ShardState::awaiting_messages(ShardIndex::new(SHARD_SNAPSHOT_INDEX), end, objects);
@@ -195,6 +199,7 @@ pub(crate) fn write_stores(
         )?;
     }
     let contents = reader.finish()?;
+    state.adopt_partitions(&missed_partitions);
     let mut snapshot = state.rebuild(plan)?;
     let seeder = Seeder::new(&*metadata, snapshot.revision().get());
     seeder.finish(

@@ -209,6 +209,11 @@ impl ShardMap {
         end - self.prepared_objects..end
     }
 
+    pub(crate) fn use_prepared_object_shards(&mut self) {
+        self.objects.extend(self.prepared_object_shards());
+        self.prepared_objects = 0;
+    }
+
     /// `None` unless a resize is in progress.
     pub fn phase(&self) -> Option<ResizePhase> {
         let prepared = self.prepared_object_shards().start..self.prepared_shards().end;
@@ -274,8 +279,7 @@ impl ShardMap {
                 if shards.start == *first =>
             {
                 let shards = self.prepared_shards();
-                self.objects.extend(self.prepared_object_shards());
-                self.prepared_objects = 0;
+                self.use_prepared_object_shards();
                 self.prepared = 0;
                 if !shards.is_empty() {
                     self.later.push(Generation {

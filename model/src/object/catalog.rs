@@ -1,6 +1,6 @@
 //! The objects in the view, and the commands that change them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::{OrdMap, OrdSet};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -543,6 +543,12 @@ impl Catalog {
         id.object() <= self.last_id() && !self.contains(id.object())
     }
 
+    /// Whether this is a partition of a known object, but newer than this copy of the catalog.
+    pub(crate) fn has_missed(&self, id: ObjectId) -> bool {
+        let is_valid = usize::from(id.partition_number()) < MAX_NUMBERS;
+        is_valid && self.get(id).is_some() && !self.contains(id)
+    }
+
     fn last_id(&self) -> ObjectId {
         self.last_id.get().copied().unwrap_or(ObjectId::DELAYED)
     }
@@ -860,6 +866,24 @@ impl Catalog {
             }
         }
         changes
+    }
+
+    /// Adds the partitions that this copy [has missed](Self::has_missed), with their shards.
+    pub(crate) fn adopt(&mut self, missed: &[(ObjectId, ObjectShard)], since: Revision) {
+        let mut by_object = BTreeMap::<ObjectId, BTreeMap<u8, ObjectShard>>::new();
+        for &(id, shard) in missed {
+            let shards = by_object.entry(id.object()).or_default();
+            shards.insert(id.partition_number(), shard);
+        }
+        for (id, shards) in by_object {
+            let Some(object) = self.get(id).cloned() else {
+                continue;
+            };
+            let mut partitioning = self.partitioning(id);
+            partitioning.adopt(&shards, since);
+            let change = self.change_of(object, partitioning);
+            self.apply(change);
+        }
     }
 
     pub(crate) fn apply(&mut self, change: CatalogChange) {

@@ -1,5 +1,6 @@
 //! The partitions of an object, and the shards that store them. See `docs/design/partitions.md`.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU8;
 
@@ -178,6 +179,26 @@ impl Partitioning {
         });
     }
 
+    /// Adds the `missed` partitions, by number, and then opens new ones in place of those that were
+    /// open. Their generations are unknown, so each gets its own, which keeps any order. A number
+    /// that no shard has used becomes a partition without messages.
+    pub(super) fn adopt(&mut self, missed: &BTreeMap<u8, ObjectShard>, since: Revision) {
+        let (Some(current), Some(&highest)) = (self.generations.last(), missed.keys().max()) else {
+            return;
+        };
+        let mut open: Vec<ObjectShard> =
+            current.partitions.iter().map(|(shard, _)| *shard).collect();
+        for number in self.len()..=usize::from(highest) {
+            let shard = missed.get(&(number as u8)).copied();
+            self.replace(vec![shard.unwrap_or(ObjectShard::FIRST)], since);
+        }
+        // If no number is left, the last of the missed partitions stays open.
+        open.truncate(MAX_NUMBERS.saturating_sub(self.len()));
+        if !open.is_empty() {
+            self.replace(open, since);
+        }
+    }
+
     fn phases_mut(&mut self) -> impl Iterator<Item = &mut Phase> {
         let generations = self.generations.iter_mut();
         generations.flat_map(|generation| generation.partitions.iter_mut().map(|(_, phase)| phase))
@@ -331,6 +352,20 @@ mod tests {
         assert_eq!(select(Some(ClientHash(5)), 9), 0);
         assert_eq!(select(Some(ClientHash(5)), 10), 3);
         assert_eq!(select(None, 10), 1);
+    }
+
+    #[test]
+    fn missed_partitions_are_closed_unless_no_number_is_left() {
+        let adopt = |highest| {
+            let mut partitioning = Partitioning::new(vec![ObjectShard(1), ObjectShard(2)]);
+            let missed = BTreeMap::from([(highest, ObjectShard(3))]);
+            partitioning.adopt(&missed, Revision::new(10));
+            let selected = partitioning.select(Some(ClientHash(1)), Revision::new(10));
+            (partitioning.phase(highest), selected)
+        };
+        assert_eq!(adopt(4), (Some(Phase::Closing), 6));
+        assert_eq!(adopt(253), (Some(Phase::Closing), 254));
+        assert_eq!(adopt(254), (Some(Phase::Open), 254));
     }
 
     proptest! {

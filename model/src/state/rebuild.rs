@@ -12,7 +12,7 @@ use crate::cluster::alarm::LogAlarm;
 use crate::cluster::member::Member;
 use crate::ids::{Epoch, Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Timestamp};
 use crate::object::connector::ConnectorStates;
-use crate::object::{CatalogChange, Object};
+use crate::object::{CatalogChange, Object, ObjectShard};
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{admin, membership};
 use crate::state::change::Change;
@@ -136,6 +136,23 @@ impl ClusterState {
         let last_id = &mut self.view.tables.catalog.last_id;
         let last = last_id.get().map_or(0, |id| id.get());
         last_id.set(Some(ObjectId::new(last.saturating_add(OBJECT_ID_JUMP))));
+    }
+
+    /// For a copy that may have missed the switch of a resize, after which the new object shards
+    /// can have got partitions.
+    pub fn use_prepared_object_shards(&mut self) {
+        let row = &mut self.view.tables.shard_map;
+        if let Some(mut map) = row.get().cloned() {
+            map.use_prepared_object_shards();
+            row.set(Some(map));
+        }
+    }
+
+    /// Adds the partitions that the object shards have, and this copy of the catalog lacks. They are
+    /// closed, and are drained like those of any earlier generation.
+    pub fn adopt_partitions(&mut self, missed: &[(ObjectId, ObjectShard)]) {
+        let since = self.progress.revision;
+        self.view.tables.catalog.adopt(missed, since);
     }
 
     /// The furthest offset in `shard` that any session or group has reached.

@@ -945,7 +945,9 @@ impl ObjectTables {
         // The rows can be newer than the catalog, and lack a stream that was being deleted.
         let appended = |id| self.stats(id).appended;
         let is_known = |id| catalog.contains(id) && appended(id) == appended(self.logged_for(id));
-        let unknown: Vec<ObjectId> = self.ids().filter(|id| !is_known(*id)).collect();
+        // The catalog is going to adopt the partitions that it has missed.
+        let is_kept = |id| is_known(id) || catalog.whole().has_missed(id);
+        let unknown: Vec<ObjectId> = self.ids().filter(|id| !is_kept(*id)).collect();
         for id in unknown {
             while self.progress.contains(&id) {
                 self.forget(id);
