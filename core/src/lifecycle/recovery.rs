@@ -129,6 +129,14 @@ pub(crate) async fn plan(active: &ActiveMember) -> Result<RecoveryPlan, Recovery
             }
         }
     }
+    // Another survivor can have the shards of a resize that this core has missed.
+    let listed = replicas
+        .iter()
+        .filter_map(|(_, position)| match position.group {
+            RaftGroup::Shard(number) => Some(number.saturating_add(1)),
+            RaftGroup::Metadata => None,
+        });
+    let shards = listed.fold(shards, u8::max);
     let groups = std::iter::once(RaftGroup::Metadata).chain((0..shards).map(RaftGroup::Shard));
     let groups = groups.map(|group| plan_group(group, &replicas, active.node()));
     Ok(RecoveryPlan {
