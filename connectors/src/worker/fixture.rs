@@ -7,7 +7,8 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_model::ids::{ObjectId, Offset, Revision, StreamOffset, Timestamp};
 use quorate_model::message_log::objects::{
-    Listing, NumberedBatch, ObjectOutcomes, ObjectRequest, ObjectResponse, ObjectTables, SinkBatch,
+    Listing, NumberedBatch, ObjectOutcomes, ObjectRequest, ObjectResponse, ObjectTables, Pending,
+    SinkBatch,
 };
 use quorate_model::message_log::{
     Addressees, Author, FetchedMessage, LoggedFor, MessageBatchWriter, Record,
@@ -35,6 +36,8 @@ pub(super) struct Shard {
     pub(super) held: BTreeMap<Offset, (u64, &'static str)>,
     /// By publisher. All others share one address.
     pub(super) addresses: BTreeMap<u64, AddressHash>,
+    /// The rows and payloads of the pending messages other than dead letters.
+    pub(super) retries: BTreeMap<Offset, (Pending, &'static str)>,
     pub(super) dead_letters: BTreeSet<Offset>,
     /// What checkpoints have passed, other than dead letters.
     pub(super) acked: BTreeMap<Offset, (u64, &'static str)>,
@@ -55,6 +58,13 @@ impl Shard {
         offset
     }
 
+    pub(super) fn append_pending(&mut self, row: Pending, payload: &'static str) -> Offset {
+        let offset = self.end;
+        self.retries.insert(offset, (row, payload));
+        self.end = offset.next();
+        offset
+    }
+
     fn commit(&mut self, checkpoint: ObjectOutcomes) {
         let rows = 1 + checkpoint.acked.len() + checkpoint.unacked.len();
         assert!(rows <= ObjectTables::ROWS_PER_COMMAND);
@@ -71,7 +81,45 @@ impl Shard {
         for offset in passed.iter().chain(&checkpoint.acked) {
             self.acked.extend(self.held.remove_entry(offset));
         }
+        self.retries
+            .retain(|offset, _| !checkpoint.acked.contains(offset));
         self.checkpoints += 1;
+    }
+
+    fn write(&self, batch: &mut MessageBatchWriter, offset: Offset, publisher: u64, payload: &str) {
+        let record = Record {
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            publisher: Some(ClientHash(publisher)),
+            expires: None,
+            author: Author::default(),
+            delay: None,
+            properties: &[],
+            payload: payload.as_bytes(),
+        };
+        batch.add(&FetchedMessage {
+            offset,
+            view_revision: Revision::default(),
+            time: Timestamp::default(),
+            topic: "t",
+            filters: LoggedFor::default(),
+            addressees: Addressees::default(),
+            body: &record.to_bytes_with(self.addresses.get(&publisher).copied()),
+        });
+    }
+
+    fn list_retries(&self) -> Listing {
+        let mut batch = MessageBatchWriter::default();
+        let mut pending = Vec::new();
+        for (offset, (row, payload)) in &self.retries {
+            self.write(&mut batch, *offset, row.key, payload);
+            pending.push(Some(row.clone()));
+        }
+        Listing {
+            batch: batch.finish(self.end),
+            pending,
+            next: None,
+        }
     }
 
     fn read(&mut self, from: Offset) -> SinkBatch {
@@ -79,25 +127,7 @@ impl Shard {
         let mut next = from;
         let mut bytes = 0;
         for (offset, (publisher, payload)) in self.held.range(from..).take(BATCH_MESSAGES) {
-            let record = Record {
-                qos: QoS::AtLeastOnce,
-                retain: false,
-                publisher: Some(ClientHash(*publisher)),
-                expires: None,
-                author: Author::default(),
-                delay: None,
-                properties: &[],
-                payload: payload.as_bytes(),
-            };
-            batch.add(&FetchedMessage {
-                offset: *offset,
-                view_revision: Revision::default(),
-                time: Timestamp::default(),
-                topic: "t",
-                filters: LoggedFor::default(),
-                addressees: Addressees::default(),
-                body: &record.to_bytes_with(self.addresses.get(publisher).copied()),
-            });
+            self.write(&mut batch, *offset, *publisher, payload);
             next = offset.next();
             bytes += payload.len();
             if bytes >= BATCH_BYTES {
@@ -109,7 +139,7 @@ impl Shard {
         SinkBatch {
             batch: batch.finish(next),
             has_more: self.held.range(next..).next().is_some(),
-            has_retries: self.has_retries,
+            has_retries: self.has_retries || !self.retries.is_empty(),
             ..SinkBatch::default()
         }
     }
@@ -128,9 +158,10 @@ impl Shard {
             ObjectRequest::AwaitSinks(ends) => {
                 ObjectResponse::AwaitSinks(ends.iter().map(|(id, _)| *id).collect())
             }
-            ObjectRequest::List(_) => ObjectResponse::List(Listing::default()),
+            ObjectRequest::List(_) => ObjectResponse::List(self.list_retries()),
             ObjectRequest::Removed(_, mut offsets) => {
                 offsets.retain(|offset| !self.held.contains_key(offset));
+                offsets.retain(|offset| !self.retries.contains_key(offset));
                 ObjectResponse::Removed(offsets)
             }
             ObjectRequest::CommitSinks(checkpoints) => {

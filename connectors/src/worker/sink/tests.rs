@@ -9,6 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::cluster::{Cluster, ClusterName};
 use quorate_model::ids::{ClusterId, NodeId, ObjectId, Offset, TenantId, Timestamp};
+use quorate_model::message_log::objects::{Failure, Pending};
 use quorate_model::object::{
     CatalogChange, ConnectorSpec, Object, ObjectKind, ObjectName, ObjectSpec, Options, Relocation,
 };
@@ -90,6 +91,8 @@ struct Target {
 struct Setup {
     batch_size: usize,
     rule: Option<&'static str>,
+    /// That of an earlier edition, which has accepted all messages.
+    earlier_rule: Option<&'static str>,
     cluster_version: u16,
     options: &'static [(&'static str, &'static str)],
     partitions: u8,
@@ -99,6 +102,7 @@ struct Setup {
 const SINGLE: Setup = Setup {
     batch_size: 1,
     rule: None,
+    earlier_rule: None,
     cluster_version: 4,
     options: &[],
     partitions: 1,
@@ -278,6 +282,13 @@ impl Rig {
         context.share.count = self.setup.partitions;
         context.share.is_closed = self.setup.is_closed;
         let stop = context.stop.clone();
+        let secrets = Options::default();
+        let mut settings = Settings::new(&spec, &secrets, &[], context.clone()).unwrap();
+        if let Some(rule) = self.setup.earlier_rule {
+            spec.sql = Some(String::from(rule));
+            let earlier = Settings::new(&spec, &secrets, &[], context).unwrap();
+            settings.add_earlier(Offset::MAX, earlier);
+        }
         let log = SinkLog::new(self.host.clone());
         // These leave the worker the smallest window.
         let _other_sinks: Vec<_> = (0..64).map(|_| log.share_windows()).collect();
@@ -288,7 +299,7 @@ impl Rig {
                 created: Timestamp::default(),
                 spec: ObjectSpec::new(ObjectKind::Sink, Vec::new()),
             },
-            settings: &Settings::new(&spec, &Options::default(), &[], context).unwrap(),
+            settings: &settings,
             host: &*self.host,
             log: &log,
             births: &Births::new(Share::WHOLE),
@@ -1082,6 +1093,27 @@ async fn retry_keeps_its_time_when_the_clocks_are_set() {
         assert_eq!(rig.target.lock().times, BTreeSet::from([0, 5_000]));
     })
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn rest_of_a_batch_of_version_3_keeps_its_rule_unlike_a_dead_letter() {
+    let rig = Rig::new(Setup {
+        rule: Some(r#"SELECT * FROM "t" WHERE payload.n < 1"#),
+        earlier_rule: Some(RULE),
+        ..SINGLE
+    });
+    let unsent = Pending::new(Timestamp::default(), 0, 0, Timestamp::default());
+    let retried = Pending {
+        last_failure: Some(Failure::Sink("no".into())),
+        ..unsent.clone()
+    };
+    // Each rule excludes what the other selects.
+    let unsent = rig.shard().append_pending(unsent, GOOD);
+    let retried = rig.shard().append_pending(retried, EXCLUDED);
+    rig.run(wait(10)).await;
+    assert!(rig.shard().retries.is_empty());
+    assert!(rig.has_accepted(retried));
+    assert!(rig.has_accepted(unsent), "it got the new rule");
 }
 
 const FOREACH: Setup = Setup {
