@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_model::ids::{ObjectId, Offset, StreamOffset};
-use quorate_model::message_log::MessageBatch;
 use quorate_model::message_log::objects::{
-    ListRequest, NumberedBatch, ObjectOutcomes, ObjectRequest, ObjectResponse, Selection, SinkBatch,
+    ListRequest, Listing, NumberedBatch, ObjectOutcomes, ObjectRequest, ObjectResponse, Selection,
+    SinkBatch,
 };
 use quorate_model::object::Object;
 use tokio::sync::{Notify, oneshot};
@@ -103,7 +103,7 @@ impl SinkLog {
         }
     }
 
-    pub(super) async fn read_retries(&self, sink: ObjectId) -> Result<MessageBatch, Unavailable> {
+    pub(super) async fn read_retries(&self, sink: ObjectId) -> Result<Listing, Unavailable> {
         let request = ObjectRequest::List(ListRequest {
             object: sink,
             selection: Selection::Retries,
@@ -111,7 +111,7 @@ impl SinkLog {
             limit: SinkBatch::MAX_MESSAGES,
         });
         match self.host.request_objects(request).await? {
-            ObjectResponse::List(listing) => Ok(listing.batch),
+            ObjectResponse::List(listing) => Ok(listing),
             _ => Err(unexpected_response()),
         }
     }

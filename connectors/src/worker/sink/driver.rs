@@ -8,8 +8,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use quorate_model::ids::{ObjectId, Offset};
-use quorate_model::message_log::MessageBatch;
-use quorate_model::message_log::objects::{Failure, ObjectOutcomes, SinkBatch};
+use quorate_model::message_log::objects::{Failure, Listing, ObjectOutcomes, SinkBatch};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::attempt::{self, Evaluator};
@@ -59,7 +58,7 @@ enum Output {
     Scanned(SinkBatch, Instant),
     Swept(SinkBatch),
     Refilled(Refill, SinkBatch),
-    Retries(MessageBatch),
+    Retries(Listing),
     Committed(ObjectOutcomes),
     Removed(Audit, BTreeSet<Offset>),
     Connected,
@@ -428,7 +427,7 @@ impl<'a> Driver<'a> {
                     self.pause(Job::Refill, POLL_INTERVAL);
                 }
             }
-            Output::Retries(retries) if retries.is_empty() => self.retries = Retries::None,
+            Output::Retries(retries) if retries.batch.is_empty() => self.retries = Retries::None,
             Output::Retries(retries) => {
                 self.intake.on_retries(&retries, window).await;
                 self.retries = Retries::ListedAt(Instant::now());

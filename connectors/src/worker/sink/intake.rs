@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_model::ids::{Offset, StreamOffset};
-use quorate_model::message_log::objects::{ObjectOutcomes, SinkBatch};
+use quorate_model::message_log::objects::{Listing, ObjectOutcomes, Pending, SinkBatch};
 use quorate_model::message_log::{FetchedMessage, MessageBatch, Record};
 use tokio::time::Instant;
 
@@ -173,7 +173,7 @@ impl<'a> Intake<'a> {
             };
             let window = &mut scheduler.window;
             if window.try_overtake(lane, sender(&stored), &stored, standing) {
-                self.load(&evaluator, &stored, lane, HeldAs::Overtaking, window);
+                self.load(&evaluator, &stored, lane, HeldAs::Overtaking, None, window);
             } else if screens {
                 self.settle_if_excluded(&evaluator, &stored);
             }
@@ -217,7 +217,7 @@ impl<'a> Intake<'a> {
                 .is_some_and(|lacked| lacked.contains(&stored.offset))
             {
                 self.reader.effort.proceed().await;
-                self.load(&evaluator, &stored, lane, HeldAs::AfterCursor, window);
+                self.load(&evaluator, &stored, lane, HeldAs::AfterCursor, None, window);
             }
         }
         window.finish_refill(plan);
@@ -228,9 +228,9 @@ impl<'a> Intake<'a> {
     }
 
     /// No checkpoint may have committed while the `retries` were being read.
-    pub(super) async fn on_retries(&mut self, retries: &MessageBatch, window: &mut Window) {
+    pub(super) async fn on_retries(&mut self, retries: &Listing, window: &mut Window) {
         let evaluator = self.evaluator();
-        for stored in retries.messages() {
+        for (stored, row) in retries.batch.messages().zip(&retries.pending) {
             let has_room = self.loaded_retries.len() < MAX_LOADED_RETRIES;
             if has_room && self.loaded_retries.insert(stored.offset) {
                 self.reader.effort.proceed().await;
@@ -239,6 +239,7 @@ impl<'a> Intake<'a> {
                     &stored,
                     self.lane(&stored),
                     HeldAs::Pending,
+                    row.as_ref(),
                     window,
                 );
             }
@@ -270,7 +271,7 @@ impl<'a> Intake<'a> {
                 // The sweep may have left the other topics of a stream.
                 self.settle_if_excluded(&evaluator, &stored);
             } else {
-                self.load(&evaluator, &stored, lane, HeldAs::AfterCursor, window);
+                self.load(&evaluator, &stored, lane, HeldAs::AfterCursor, None, window);
             }
         }
         self.forget_settled(window);
@@ -355,15 +356,15 @@ impl<'a> Intake<'a> {
         stored: &FetchedMessage<'_>,
         lane: LaneKey,
         held_as: HeldAs,
+        row: Option<&Pending>,
         window: &mut Window,
     ) {
         if held_as != HeldAs::Pending && self.rejected.contains(&stored.offset) {
             return;
         }
-        let edition = self
-            .reader
-            .settings
-            .edition_of(stored, held_as == HeldAs::Pending);
+        // Version 3 also leaves the unsent messages of a batch pending, but without a failure.
+        let is_retry = row.is_some_and(|row| row.last_failure.is_some());
+        let edition = self.reader.settings.edition_of(stored, is_retry);
         let copy = || Loaded {
             offset: stored.offset,
             time: stored.time,

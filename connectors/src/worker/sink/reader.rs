@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_model::ids::{Offset, TenantId};
-use quorate_model::message_log::objects::{ObjectTables, SinkBatch};
+use quorate_model::message_log::objects::{Listing, ObjectTables, SinkBatch};
 use quorate_model::message_log::{FetchedMessage, MessageBatch};
 use quorate_model::object::Object;
 
@@ -56,9 +56,9 @@ impl<'a> SinkReader<'a> {
         Ok(read)
     }
 
-    pub(super) async fn read_retries(self) -> Result<MessageBatch, Unavailable> {
+    pub(super) async fn read_retries(self) -> Result<Listing, Unavailable> {
         let retries = self.log.read_retries(self.object.id).await?;
-        self.confirm_settings(&retries).await?;
+        self.confirm_settings(&retries.batch).await?;
         if let Some(store) = self.birth_store()? {
             self.births.renew(store, self.object).await?;
         }

@@ -15,7 +15,7 @@ pub(super) async fn find_removed(
     offsets: Vec<Offset>,
 ) -> Result<BTreeSet<Offset>, Unavailable> {
     let read = log.read(sink, None).await?;
-    let retries = log.read_retries(sink.id).await?;
+    let retries = log.read_retries(sink.id).await?.batch;
     let first = retries.messages().chain(read.batch.messages()).next();
     let oldest = first.map_or(read.batch.next, |message| message.offset);
     Ok(offsets

@@ -169,7 +169,7 @@ pub(super) async fn preview(
         };
         let mut messages = Vec::new();
         for (message, row) in listing.batch.messages().zip(&listing.pending) {
-            let is_retry = row.is_some();
+            let is_retry = row.as_ref().is_some_and(|row| row.last_failure.is_some());
             messages.push(MessagePreview {
                 id: PartitionOffset::new(partition, message.offset).to_string(),
                 topic: naming.show(message.topic),
