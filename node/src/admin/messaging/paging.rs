@@ -200,6 +200,12 @@ fn abbreviated_prefix(cursor: &str) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use tokio::time::timeout;
+
     use super::*;
 
     async fn page_from(keys: &[String], cursor: Option<String>) -> Page<String> {
@@ -212,6 +218,20 @@ mod tests {
         let next = end_page(&mut rows, 250, String::clone);
         let total = keys.len() as u64;
         Page { rows, total, next }
+    }
+
+    #[tokio::test]
+    async fn search_waits_for_the_running_one_even_if_that_was_abandoned() {
+        let cursor = to_cursor(&"x".repeat(2 * MAX_KEY_BYTES));
+        let patience = Duration::from_millis(100);
+        let (finish, finished) = mpsc::channel::<String>();
+        let first = find_key(&cursor, move |_| finished.recv().ok());
+        assert!(timeout(patience, first).await.is_err());
+
+        let mut second = pin!(find_key(&cursor, |_| None));
+        assert!(timeout(patience, &mut second).await.is_err());
+        drop(finish);
+        assert_eq!(second.await.unwrap(), None);
     }
 
     #[tokio::test]
