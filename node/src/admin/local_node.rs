@@ -31,6 +31,7 @@ use super::access::{confirm, try_again};
 use super::caller::Caller;
 use super::file_status::FileStatus;
 use super::members::{Members, NodeAction, Query};
+use super::messaging::paging::SearchQueue;
 use super::oidc_state::OidcState;
 use super::problems;
 use super::publish_tally::PublishTally;
@@ -73,6 +74,7 @@ pub(crate) struct LocalNode {
     pub(super) is_stopping: AtomicBool,
     /// Whether this node cannot use a shard that other nodes can.
     pub(super) is_stalled_alone: AtomicBool,
+    pub(super) key_searches: SearchQueue,
     pub(super) members: Members,
     pub(super) oidc: OidcState,
     pub(super) publishes: PublishTally,
@@ -130,6 +132,7 @@ impl LocalNode {
             started_at: Instant::now(),
             is_stopping: AtomicBool::new(false),
             is_stalled_alone: AtomicBool::new(false),
+            key_searches: SearchQueue::default(),
             oidc: OidcState::default(),
             publishes: PublishTally::default(),
             stats: StatsHistory::default(),

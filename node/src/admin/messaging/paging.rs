@@ -5,16 +5,20 @@
 //! with that prefix. If it is gone, the page starts at the prefix: it may repeat rows, but skips
 //! none.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use quorate_admin::PageRequest;
-use quorate_admin::api::Problem;
+use quorate_admin::api::{Code, Problem};
 use quorate_model::ids::TenantId;
 use quorate_model::state::ClusterState;
 use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
 use ring::digest::{SHA256, digest};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::time::timeout;
 
 use crate::admin::access::{blocking, check_plain};
 use crate::admin::local_node::LocalNode;
@@ -26,6 +30,7 @@ const HASH_SEPARATOR: char = '~';
 const HASH_BYTES: usize = 16;
 /// A page ends early rather than have more in its keys, which may be sent to every node.
 const MAX_PAGE_KEY_BYTES: usize = 2 << 20;
+const MAX_SEARCH_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) struct Page<T> {
     pub(super) rows: Vec<T>,
@@ -42,6 +47,41 @@ pub(super) enum KeyKind {
     Reader,
     Filter,
     RetainedTopic,
+}
+
+/// Runs one [`KeySearch`] at a time, because each may hash all the keys of a table.
+#[derive(Default)]
+pub(in crate::admin) struct SearchQueue {
+    running: Arc<Mutex<()>>,
+    /// Locked before `running`, so that tenants take turns however many searches each has sent.
+    tenants: parking_lot::Mutex<BTreeMap<TenantId, Arc<Mutex<()>>>>,
+}
+
+/// The right to run a search. Take it before the copy of a table, which keeps old rows in memory.
+struct SearchPermit {
+    _guards: [OwnedMutexGuard<()>; 2],
+}
+
+impl SearchQueue {
+    async fn acquire(&self, tenant: TenantId) -> Result<SearchPermit, Problem> {
+        let wait = async {
+            let own = self.lock_of(tenant).lock_owned().await;
+            let common = Arc::clone(&self.running).lock_owned().await;
+            SearchPermit {
+                _guards: [own, common],
+            }
+        };
+        timeout(MAX_SEARCH_WAIT, wait).await.map_err(|_| {
+            let error = "too many requests are looking for the start of their page";
+            Problem::new(Code::TryAgain, error)
+        })
+    }
+
+    fn lock_of(&self, tenant: TenantId) -> Arc<Mutex<()>> {
+        let mut tenants = self.tenants.lock();
+        tenants.retain(|_, lock| Arc::strong_count(lock) > 1);
+        Arc::clone(tenants.entry(tenant).or_default())
+    }
 }
 
 /// Looks for the key of an abbreviated cursor.
@@ -124,8 +164,9 @@ async fn expand_topic(
     tenant: TenantId,
     cursor: &str,
 ) -> Result<Option<String>, Problem> {
+    let permit = node.key_searches.acquire(tenant).await?;
     let list = node.view(ClusterView::retained_list)?;
-    find_key(cursor, move |search| {
+    find_key(permit, cursor, move |search| {
         let start = tenant.qualify_topic(&search.prefix);
         let topics = list.starting_with(tenant, &start);
         search.among(topics.map(|topic| topic.plain().to_owned()))
@@ -138,8 +179,9 @@ async fn expand_filter(
     tenant: TenantId,
     cursor: &str,
 ) -> Result<Option<String>, Problem> {
+    let permit = node.key_searches.acquire(tenant).await?;
     let list = node.view(ClusterView::route_list)?;
-    find_key(cursor, move |search| {
+    find_key(permit, cursor, move |search| {
         let start = TopicFilter::qualify_start(tenant, &search.prefix);
         let filters = list.starting_with(tenant, &start);
         search.among(filters.map(|filter| filter.plain().into_owned()))
@@ -154,8 +196,9 @@ pub(in crate::admin) async fn expand_client_id(
     cursor: &str,
 ) -> Result<Option<String>, Problem> {
     check_plain(cursor)?;
+    let permit = node.key_searches.acquire(tenant).await?;
     let owners = node.read_clients(ClusterState::owners_snapshot)?;
-    find_key(cursor, move |search| {
+    find_key(permit, cursor, move |search| {
         let start = tenant.qualify(&search.prefix).into_owned();
         let ids = owners.connections(&start).map(|(id, _)| id);
         let ids = ids.take_while(|id| id.as_str().starts_with(start.as_str()));
@@ -166,6 +209,7 @@ pub(in crate::admin) async fn expand_client_id(
 
 /// Runs `find` on the blocking pool, because clients decide how many keys share a prefix.
 async fn find_key(
+    permit: SearchPermit,
     cursor: &str,
     find: impl FnOnce(&KeySearch) -> Option<String> + Send + 'static,
 ) -> Result<Option<String>, Problem> {
@@ -178,7 +222,13 @@ async fn find_key(
         prefix: prefix.to_owned(),
         request: Arc::downgrade(&request),
     };
-    blocking(move || Ok(find(&search))).await
+    blocking(move || {
+        let key = find(&search);
+        // The task can outlive its request, and so must the permit.
+        drop(permit);
+        Ok(key)
+    })
+    .await
 }
 
 fn to_cursor(key: &str) -> String {
@@ -202,16 +252,17 @@ fn abbreviated_prefix(cursor: &str) -> Option<&str> {
 mod tests {
     use std::pin::pin;
     use std::sync::mpsc;
-    use std::time::Duration;
 
-    use tokio::time::timeout;
+    use futures::FutureExt;
 
     use super::*;
 
     async fn page_from(keys: &[String], cursor: Option<String>) -> Page<String> {
         let cursor = cursor.unwrap_or_default();
         let all = keys.to_vec();
-        let key = find_key(&cursor, move |search| search.among(all.into_iter())).await;
+        let queue = SearchQueue::default();
+        let permit = queue.acquire(TenantId::DEFAULT).await.unwrap();
+        let key = find_key(permit, &cursor, move |search| search.among(all.into_iter())).await;
         let prefix = abbreviated_prefix(&cursor).unwrap_or(&cursor);
         let from = key.unwrap().unwrap_or_else(|| prefix.to_owned());
         let mut rows = Vec::from_iter(keys.iter().filter(|key| **key >= from).cloned());
@@ -225,13 +276,30 @@ mod tests {
         let cursor = to_cursor(&"x".repeat(2 * MAX_KEY_BYTES));
         let patience = Duration::from_millis(100);
         let (finish, finished) = mpsc::channel::<String>();
-        let first = find_key(&cursor, move |_| finished.recv().ok());
+        let queue = SearchQueue::default();
+        let permit = queue.acquire(TenantId::DEFAULT).await.unwrap();
+        let first = find_key(permit, &cursor, move |_| finished.recv().ok());
         assert!(timeout(patience, first).await.is_err());
 
-        let mut second = pin!(find_key(&cursor, |_| None));
+        let mut second = pin!(queue.acquire(TenantId::new(1)));
         assert!(timeout(patience, &mut second).await.is_err());
         drop(finish);
-        assert_eq!(second.await.unwrap(), None);
+        assert!(second.await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn tenants_take_turns_at_searching() {
+        let queue = SearchQueue::default();
+        let running = queue.acquire(TenantId::new(1)).await.unwrap();
+        let mut same_tenant = pin!(queue.acquire(TenantId::new(1)));
+        let mut other_tenant = pin!(queue.acquire(TenantId::new(2)));
+        assert!(same_tenant.as_mut().now_or_never().is_none());
+        assert!(other_tenant.as_mut().now_or_never().is_none());
+
+        drop(running);
+        assert!(same_tenant.as_mut().now_or_never().is_none());
+        assert!(other_tenant.await.is_ok());
+        assert!(same_tenant.await.is_ok());
     }
 
     #[tokio::test]
