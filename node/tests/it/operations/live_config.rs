@@ -11,6 +11,7 @@ use quorate_mqtt::version::Version;
 use rustls::{ClientConnection, StreamOwned};
 
 use super::wait_serving;
+use crate::support::assertions::{EXIT_NOT_ALLOWED, assert_contains};
 use crate::support::ca::TestCa;
 use crate::support::client::{Client, connect_v5, tcp_connect};
 use crate::support::cluster::Cluster;
@@ -174,6 +175,25 @@ fn listener_is_added_everywhere_or_nowhere_and_stops_no_late_node() {
     core.cli("config unset listeners.tcp.extra")
         .expect_success();
     assert!(TcpStream::connect(address).is_err());
+}
+
+#[test]
+fn rejected_commit_frees_the_port_of_its_change() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(directory.path(), 1, 1);
+    cluster.replicants.iter().for_each(wait_serving);
+    let core = &cluster.cores[0];
+    let long = "x".repeat(40_000);
+    let first = format!("config set auth.jwt.secret hunter2 auth.jwt.issuer {long}");
+    core.cli(&first).expect_success();
+
+    // Only the commit checks the size of all values together.
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let add = format!("config set listeners.tcp.extra.bind {address} auth.jwt.audience {long}");
+    let refused = core.cli(&add);
+    let error = refused.expect_failure(EXIT_NOT_ALLOWED);
+    assert_contains(error, "exceeds the limit");
+    TcpListener::bind(address).unwrap();
 }
 
 #[test]
