@@ -196,7 +196,13 @@ async fn change(
     };
 
     let command = seal(current.revision, values);
-    let (revision, _) = node.commit(caller, action, target.clone(), command).await?;
+    let revision = match node.commit(caller, action, target.clone(), command).await {
+        Ok((revision, _)) => revision,
+        Err(problem) => {
+            release_unless_pending(node, current.revision, &problem).await;
+            return Err(problem);
+        }
+    };
     let applied = await_everywhere(node, revision).await;
     let mut warnings =
         BTreeSet::from_iter(checks.values().flat_map(|check| check.warnings.clone()));
@@ -239,6 +245,19 @@ async fn validate(
     let disconnects = Vec::from_iter(BTreeSet::from_iter(disconnects));
     discard::check(caller, loss(node, new_limits, &disconnects)).await?;
     Ok(checks)
+}
+
+/// Ends the reservations of a change to the values of revision `expected`, whose commit has failed.
+/// They stay if it may still take effect, as after a timeout.
+async fn release_unless_pending(node: &LocalNode, expected: Revision, failure: &Problem) {
+    let latest = node.view(|view| view.config().revision).unwrap_or(expected);
+    if latest != expected {
+        // The change that was committed may be the one that holds the reservations.
+        await_everywhere(node, latest).await;
+    } else if failure.code == Code::TryAgain {
+        return;
+    }
+    release_everywhere(node).await;
 }
 
 /// A node that misses this keeps its reservation until that expires.
