@@ -262,7 +262,7 @@ fn member_of_multi_node_cluster_cannot_join_another() {
     let token = target.create_core_token();
     for node in &cluster.cores {
         let output = node.join(&target.core_address(), &token);
-        let error = ["must leave first"];
+        let error = ["with 1 other node; it must leave first"];
         assert_refused(&output, EXIT_NOT_ALLOWED, &error, "quorate node leave");
         assert_eq!(node.member_count(), Ok(2));
     }

@@ -86,9 +86,12 @@ fn join_says_how_many_messages_it_would_wipe() {
     let core = target.core_address();
     let token = target.create_core_token();
     let join = format!("node join --core {core} --token {token}");
-    assert_asks(&node, &format!("{join} --wipe"), "11 messages");
+    let loss = "joining discards 11 messages (5 of sessions and shared subscriptions; \
+                3 of streams, queues and connectors; 2 scheduled for later; \
+                1 in the retained store)";
+    assert_asks(&node, &format!("{join} --wipe"), loss);
     let output = node.cli(&format!("{join} --yes"));
-    assert_refused(&output, EXIT_NOT_ALLOWED, &["11 messages"], "--wipe");
+    assert_refused(&output, EXIT_NOT_ALLOWED, &[loss], "--wipe");
     assert_standalone(&node);
     node.cli(&format!("{join} --wipe --yes")).expect_success();
     assert_eq!(node.member_count(), Ok(2));
