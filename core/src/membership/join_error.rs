@@ -15,7 +15,8 @@ pub enum JoinError {
     #[error("this node is already joining or leaving a cluster")]
     Busy,
     #[error(
-        "this node is in cluster {cluster} with {other_members} other nodes; it must leave first"
+        "this node is in cluster {cluster} with {other_members} other {nodes}; it must leave first",
+        nodes = if *other_members == 1 { "node" } else { "nodes" }
     )]
     InCluster {
         cluster: String,

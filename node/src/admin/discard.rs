@@ -140,13 +140,11 @@ pub(super) async fn of_sessions(node: &LocalNode, clients: Vec<ClientId>) -> Res
     of_readers(node, &readers, &groups).await
 }
 
-/// What deleting the sessions and groups of all tenants would discard. Reads this core's state.
-pub(super) async fn of_all_readers(node: &LocalNode) -> Result<Loss, Problem> {
+/// The messages that wait for the sessions and groups of all tenants. Reads this core's state.
+pub(super) async fn total_backlog(node: &LocalNode) -> Result<u64, Problem> {
     let sessions = node.read_clients(ClusterState::sessions_snapshot)?;
     let readers = blocking(move || Ok(sessions.reader_ids())).await?;
-    Ok(Loss::new(backlog(node, &readers).await?, |messages| {
-        format!("this discards {messages} of sessions and shared subscriptions")
-    }))
+    backlog(node, &readers).await
 }
 
 async fn of_readers(

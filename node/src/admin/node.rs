@@ -118,13 +118,28 @@ async fn own_messages(node: &LocalNode) -> Result<Loss, Problem> {
     if !matches!(is_sole_member, Ok(true)) {
         return Ok(Loss::default());
     }
-    let mut loss = discard::of_all_readers(node).await?;
-    loss.include(objects::of_all_objects(node).await?);
-    let retained = node.view(ClusterView::retained_count)?;
-    loss.include(Loss::new(retained as u64, |messages| {
-        format!("this discards {messages} in the retained store")
-    }));
-    Ok(loss)
+    let backlog = discard::total_backlog(node).await?;
+    let held = objects::total_held(node).await?;
+    let delayed = objects::total_delayed(node)?;
+    let retained = node.view(ClusterView::retained_count)? as u64;
+    let mut kinds = vec![
+        (backlog, "of sessions and shared subscriptions"),
+        (held, "of streams, queues and connectors"),
+        (delayed, "scheduled for later"),
+        (retained, "in the retained store"),
+    ];
+    kinds.retain(|(count, _)| *count > 0);
+    let total: u64 = kinds.iter().map(|(count, _)| *count).sum();
+    Ok(Loss::new(total, |messages| {
+        if let [(_, place)] = kinds.as_slice() {
+            return format!("joining discards {messages} {place}");
+        }
+        let parts = kinds
+            .iter()
+            .map(|(count, place)| format!("{count} {place}"));
+        let parts = Vec::from_iter(parts).join("; ");
+        format!("joining discards {messages} ({parts})")
+    }))
 }
 
 /// Audits a successful join in the new cluster. The audit log of the old one is discarded.

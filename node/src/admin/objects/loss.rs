@@ -76,8 +76,8 @@ pub(in crate::admin) async fn held_by_tenant(node: &LocalNode, tenant: TenantId)
     timeout(COUNT_TIME_LIMIT, count).await.ok()?
 }
 
-/// What deleting all objects and delayed messages would discard. This core must store every shard.
-pub(in crate::admin) async fn of_all_objects(node: &LocalNode) -> Result<Loss, Problem> {
+/// The messages in the objects of all tenants.
+pub(in crate::admin) async fn total_held(node: &LocalNode) -> Result<u64, Problem> {
     let catalog = node.view(|view| view.catalog().clone())?;
     let mut held = 0;
     for object in catalog.iter() {
@@ -86,16 +86,14 @@ pub(in crate::admin) async fn of_all_objects(node: &LocalNode) -> Result<Loss, P
             held += stats(node, object.id).await?.held.messages;
         }
     }
-    let mut loss = Loss::new(held, |messages| {
-        format!("this discards {messages} of streams, queues and connectors")
-    });
+    Ok(held)
+}
+
+/// The delayed messages of all tenants. This core must store their shard.
+pub(in crate::admin) fn total_delayed(node: &LocalNode) -> Result<u64, Problem> {
     // A cluster that has just been created has no shards yet.
     let tables = node.core()?.object_tables(ObjectId::DELAYED);
-    let delayed = tables.map_or(0, |tables| tables.stats(ObjectId::DELAYED).held.messages);
-    loss.include(Loss::new(delayed, |messages| {
-        format!("this discards {messages} scheduled for later")
-    }));
-    Ok(loss)
+    Ok(tables.map_or(0, |tables| tables.stats(ObjectId::DELAYED).held.messages))
 }
 
 async fn of_deletion(node: &LocalNode, object: &Object) -> Result<Loss, Problem> {

@@ -45,7 +45,7 @@ mod streams;
 mod tour;
 pub(super) mod workers;
 
-pub(super) use self::loss::{held_by_tenant, of_all_objects};
+pub(super) use self::loss::{held_by_tenant, total_delayed, total_held};
 use super::local_node::Router;
 
 pub(super) fn router() -> Router {
