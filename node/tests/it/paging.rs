@@ -47,6 +47,25 @@ fn keys_that_differ_only_beyond_the_length_of_a_url_are_paged() {
 }
 
 #[test]
+fn total_of_routes_counts_the_listed_filters() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "solo", Vec::new());
+    let mut persistent = resume(node.mqtt_address(), "meter");
+    for filter in ["a/b", "a/#", "$share/g/a/b"] {
+        persistent.subscribe_to(filter, QoS::AtLeastOnce);
+    }
+    let mut clean = connect_v5(node.mqtt_address(), "panel");
+    clean.subscribe_to("a/b", QoS::AtLeastOnce);
+
+    for command in ["route list", "route list --search a/", "route match a/b"] {
+        let output = node.cli(&format!("{command} --json"));
+        let page: Value = serde_json::from_str(output.expect_success()).unwrap();
+        assert_eq!(page["routes"].as_array().unwrap().len(), 3, "{page}");
+        assert_eq!(page["total"], 3, "{page}");
+    }
+}
+
+#[test]
 fn thousands_of_keys_that_begin_alike_are_paged() {
     const WINDOW: u16 = 16;
     let dir = tempfile::tempdir().unwrap();

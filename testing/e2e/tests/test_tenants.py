@@ -256,9 +256,7 @@ class Intruder:
     def check_total(self, operation, page):
         if isinstance(page, dict) and "total" in page:
             listed = max(len(each) for each in page.values() if isinstance(each, list))
-            # A route counts once for each of the two nodes, the sessions' log and the objects.
-            most = 4 * listed if operation.resource == "routes" else listed
-            if page["total"] > most:
+            if page["total"] > listed:
                 self.findings.append(f"{operation.name} counts more than it lists: {page}")
 
     def name_victims(self, operation, template):
