@@ -85,7 +85,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         view.route_list()
             .search(TenantId::DEFAULT, &options.ids.id(7), "", 100)
     });
-    ensure!(total == 2, "the search found {total} routes");
+    ensure!(total == 1, "the search found {total} filters");
     phase.finish(sessions);
 
     let failed = node_of(0);

@@ -17,17 +17,8 @@ impl RouteList {
         Self(routes)
     }
 
-    /// The number of routes. A filter counts once for each node or pseudo node that holds it.
-    pub fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
     /// Returns up to `limit` filters that match `topic`, in order from the stored text `from` on,
-    /// each with its subscribed nodes. Also returns the number of matching routes.
+    /// each with its subscribed nodes. Also returns the number of matching filters.
     pub fn matching(
         &self,
         topic: &TopicName,
@@ -38,18 +29,19 @@ impl RouteList {
         let mut total = 0;
         self.0
             .for_each_match(topic.as_str(), Rows::All, &mut |row| {
-                let routes = row.holders().count();
+                if !has_routes(row) {
+                    return;
+                }
+                total += 1;
                 let filter = row.filter();
-                total += routes;
-                if routes > 0 && filter.as_str() >= from {
+                if filter.as_str() >= from {
                     filters.push(filter);
                 }
             });
         (self.page(filters, limit), total)
     }
 
-    /// Like `matching`, for the tenant's shared filters that contain `search`. The total counts
-    /// groups.
+    /// Like `matching`, for the tenant's shared filters that contain `search`.
     pub fn search_groups(
         &self,
         tenant: TenantId,
@@ -63,7 +55,7 @@ impl RouteList {
     }
 
     /// Like `matching`, for the tenant's filters that contain `search`. Scans all its routes unless
-    /// that is empty and there are no other tenants.
+    /// that is empty, there are no other tenants, and no dropped routes await the sweep.
     pub fn search(
         &self,
         tenant: TenantId,
@@ -74,26 +66,29 @@ impl RouteList {
         let mut filters: Vec<TopicFilter> = self.groups(tenant, search, from).take(limit).collect();
         if search.is_empty() {
             for section in Section::ALL {
-                let select = |row: Row<'_>| (plain_routes(row, "") > 0).then(|| row.filter());
+                let select = |row: Row<'_>| is_plain_match(row, "").then(|| row.filter());
                 let ranges = tenant.ranges().into_iter();
                 let rows = ranges.flat_map(|range| self.0.scan_range(section, range, from, select));
                 filters.extend(rows.flatten().take(limit));
             }
-            let total = tenant.part_of(self.len(), |range| self.route_counts(range));
+            let counts = |range: NameRange| self.filter_counts(range);
+            let total = match self.0.filter_count() {
+                Some(all) => tenant.part_of(all, counts),
+                None => tenant.ranges().into_iter().flat_map(counts).sum(),
+            };
             return (self.page(filters, limit), total);
         }
-        let groups = self.groups(tenant, search, "");
-        let mut total = groups.map(|group| self.0.holders_of(&group).count()).sum();
+        let mut total = self.groups(tenant, search, "").count();
         for section in Section::ALL {
             let max_len = filters.len().saturating_add(limit);
             for range in tenant.ranges() {
                 let counts = self.0.scan_range(section, range, "", |row| {
-                    let routes = plain_routes(row, search);
+                    let is_match = is_plain_match(row, search);
                     let has_room = filters.len() < max_len;
-                    if routes > 0 && has_room && row.plain_filter() >= Some(from.as_bytes()) {
+                    if is_match && has_room && row.plain_filter() >= Some(from.as_bytes()) {
                         filters.push(row.filter());
                     }
-                    routes
+                    usize::from(is_match)
                 });
                 total += counts.sum::<usize>();
             }
@@ -119,10 +114,10 @@ impl RouteList {
         groups.chain(unshared)
     }
 
-    /// The number of routes of each row in `range`, shared or not.
-    fn route_counts(&self, range: NameRange) -> impl Iterator<Item = usize> {
+    /// For each row in `range`, shared or not, one if it is listed and otherwise zero.
+    fn filter_counts(&self, range: NameRange) -> impl Iterator<Item = usize> {
         Section::ALL.into_iter().flat_map(move |section| {
-            let count = |row: Row<'_>| row.holders().count();
+            let count = |row: Row<'_>| usize::from(has_routes(row));
             self.0.scan_range(section, range.clone(), "", count)
         })
     }
@@ -162,14 +157,16 @@ impl RouteList {
     }
 }
 
-/// The number of the row's routes, or zero unless its filter is unshared and contains `search`.
-fn plain_routes(row: Row<'_>, search: &str) -> usize {
-    match row.plain_filter() {
-        Some(text) if contains_ignore_case(tenant::plain_bytes(text), search) => {
-            row.holders().count()
-        }
-        _ => 0,
-    }
+fn has_routes(row: Row<'_>) -> bool {
+    row.holders().next().is_some()
+}
+
+/// Whether the row has routes, and its filter is unshared and contains `search`.
+fn is_plain_match(row: Row<'_>, search: &str) -> bool {
+    let Some(text) = row.plain_filter() else {
+        return false;
+    };
+    contains_ignore_case(tenant::plain_bytes(text), search) && has_routes(row)
 }
 
 #[cfg(test)]
@@ -209,10 +206,15 @@ mod tests {
         let matching_page = |from, limit| format_page(list.matching(&topic, from, limit).0);
         assert_eq!(matching_page("", 2), ["a/# [1]", "a/+ [2]"]);
         assert_eq!(matching_page(from, 9), ["a/b [1, 2]"]);
-        assert_eq!(list.matching(&topic, "", 1).1, 4);
+        assert_eq!(list.matching(&topic, "", 1).1, 3);
         let (page, total) = list.search(TenantId::DEFAULT, "A/", from, 9);
         assert_eq!(format_page(page), ["a/b [1, 2]"]);
-        assert_eq!(total, 4);
+        assert_eq!(total, 3);
+        assert_eq!(list.search(TenantId::DEFAULT, "", "", 1).1, 5);
+
+        let node = NodeId::new(2);
+        view.apply_change(&Change::RoutesDropped { node });
+        assert_eq!(view.route_list().search(TenantId::DEFAULT, "", "", 1).1, 3);
     }
 
     #[test]

@@ -31,6 +31,8 @@ pub(crate) struct RouteTable {
     /// Indexed by [`Section`].
     sections: [PackedMap; 2],
     holders: Holders,
+    /// The rows of both sections, including those whose routes have all been dropped.
+    row_count: usize,
     /// The rows of `Section::Exact` that have wildcards.
     deep_patterns: DeepPatterns,
     /// The `$share/GROUP/FILTER` of each shared row, so that groups can be listed in order.
@@ -213,6 +215,12 @@ impl RouteTable {
         self.holders.totals().routes
     }
 
+    /// The number of filters that have a route. `None` until all dropped routes have been swept,
+    /// because they may be the only ones of their rows.
+    pub(super) fn filter_count(&self) -> Option<usize> {
+        (!self.holders.has_dropped_routes()).then_some(self.row_count)
+    }
+
     pub(crate) const fn digest(&self) -> Digest {
         self.holders.totals().digest
     }
@@ -353,8 +361,10 @@ impl RouteTable {
     /// Updates what is derived from the set of rows, after one was created or deleted.
     fn record_row(&mut self, filter: &TopicFilter, exists: bool) {
         if exists {
+            self.row_count += 1;
             self.deep_patterns.add(filter.pattern());
         } else {
+            self.row_count -= 1;
             self.deep_patterns.remove(filter.pattern());
         }
         if filter.share_group().is_some() {
@@ -496,6 +506,7 @@ impl RouteTable {
             }
         }
         assert_eq!(self.holders, copy.holders);
+        assert_eq!(self.row_count, copy.row_count);
         assert_eq!(self.deep_patterns.shapes(), copy.deep_patterns.shapes());
         assert!(self.groups("").eq(copy.groups("")));
     }

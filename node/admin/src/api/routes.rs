@@ -10,7 +10,7 @@ use super::BacklogInfo;
 pub struct RoutePage {
     /// The routes on this page.
     pub routes: Vec<RouteInfo>,
-    /// Total number of routes across all pages, counting each filter once per node.
+    /// Total number of filters across all pages.
     pub total: u64,
     /// Value of `from` for the next page; null on the last page.
     pub next: Option<String>,
