@@ -49,6 +49,26 @@ fn core_relays_messages_between_partitioned_replicants() {
     traffic.assert_undisturbed();
 }
 
+#[test]
+fn link_leaves_its_relay_once_the_direct_route_works() {
+    run(cluster(1, 2), |sim| {
+        let mut publisher = sim.connect(2, "publisher");
+        let mut subscriber = sim.subscribed(3, "subscriber", "t");
+        let mut deliver = |payload: &[u8]| {
+            publisher.publish(&qos1("t", payload));
+            subscriber.expect_and_ack("t", payload);
+        };
+        deliver(b"direct");
+        let partition = sim.inject(FaultKind::Partition(vec![(2, 3)]));
+        deliver(b"relayed");
+        sim.heal(partition);
+        // Long enough for QUIC to reconnect.
+        sim.sleep(1_300);
+        sim.pause(1);
+        sim.within(UNAFFECTED_MS, || deliver(b"direct again"));
+    });
+}
+
 /// With all cores down, a replicant keeps its clients, because no other node could serve them
 /// better. Once it cannot reach any other replicant either, it redirects them.
 #[test]
