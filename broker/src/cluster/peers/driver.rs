@@ -13,6 +13,7 @@ use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_transport::{Backoff, OneWayReceiver, OneWaySender, SendMeter, Service, Transport};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::PeersInner;
 use crate::cluster::PeerContext;
@@ -26,8 +27,16 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often to check that a peer is still acknowledging batches. Also how often to check whether a
 /// congested mailbox has drained.
 const CHECK_INTERVAL: Duration = Duration::from_millis(750);
-/// How often to retry the direct route while relaying.
-const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How often to retry the direct route while relaying. This adds no dials: without a connection, a
+/// probe only learns the result of the transport's latest one.
+const DIRECT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// A direct route is *flapping* if it fails within this time after the link has returned to it.
+const FLAP_WINDOW: Duration = Duration::from_secs(5);
+/// Replaces `DIRECT_RETRY_INTERVAL` for a flapping route, because each switch resends all batches.
+const FLAPPING_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// A link counts as faulty once it has been relayed for this long. Until then, the peer may only be
+/// restarting.
+const RELAY_FAULT_DELAY: Duration = Duration::from_secs(2);
 /// A node that has just joined may receive a stream before its broker has started. It then waits
 /// this long before reading the stream. If the broker has still not started, the stream is rejected
 /// and the peer sends its batches again.
@@ -100,6 +109,7 @@ async fn report_hints(inner: &PeersInner, peer: Origin, status: HintStatus) -> b
 /// Sends the link's frames, reconnecting as needed, until the link is closed.
 async fn send_loop(inner: &PeersInner, sender: &PeerSender) {
     let mut relay_attempts = 0;
+    let mut restored_at: Option<Instant> = None;
     let mut backoff = Backoff::default();
     while !sender.is_closed() {
         // Connect only when there is something to send.
@@ -111,7 +121,7 @@ async fn send_loop(inner: &PeersInner, sender: &PeerSender) {
             return;
         };
         let peer = sender.peer.node;
-        let started = tokio::time::Instant::now();
+        let started = Instant::now();
         let was_reachable = match transport
             .open_one_way(peer, Service::Messages, CONNECT_TIMEOUT)
             .await
@@ -132,8 +142,21 @@ async fn send_loop(inner: &PeersInner, sender: &PeerSender) {
             inner.notify_reactors(sender.mark_unreachable());
             relay_attempts += 1;
             if let Some(core) = inner.pick_relay(peer, relay_attempts) {
-                send_via_relay(core, inner, sender, &transport).await;
+                let is_flapping = restored_at.is_some_and(|at| at.elapsed() < FLAP_WINDOW);
+                let retry_interval = if is_flapping {
+                    FLAPPING_RETRY_INTERVAL
+                } else {
+                    DIRECT_RETRY_INTERVAL
+                };
+                let is_restored =
+                    send_via_relay(core, retry_interval, inner, sender, &transport).await;
                 prepare_resend(inner, sender);
+                if is_restored {
+                    // Publishers are waiting, and the peer has just responded.
+                    restored_at = Some(Instant::now());
+                    backoff.reset();
+                    continue;
+                }
             }
         }
         // Back off only while attempts end quickly.
@@ -170,37 +193,41 @@ async fn probe(node: NodeId, transport: &Transport) -> bool {
     transport.probe_forwarding(node, CONNECT_TIMEOUT).await
 }
 
-/// Sends through `core` until the relay fails or the peer is directly reachable again.
+/// Sends through `core` until the relay fails or the peer is directly reachable again. Returns true
+/// in the latter case.
 async fn send_via_relay(
     core: NodeId,
+    retry_interval: Duration,
     inner: &PeersInner,
     sender: &PeerSender,
     transport: &Transport,
-) {
+) -> bool {
     let Ok(stream) = transport
         .open_relayed(core, sender.peer.node, CONNECT_TIMEOUT)
         .await
     else {
-        return;
+        return false;
     };
     let broker = inner.broker();
     // Counts this peer as relayed in the metrics until the function returns.
     let _relay_guard = broker.map(|broker| RelayGuard::new(&broker.metrics));
+    let started = Instant::now();
     let direct_route_restored = async {
         loop {
-            tokio::time::sleep(DIRECT_RETRY_INTERVAL).await;
+            tokio::time::sleep(retry_interval).await;
+            let is_lasting = started.elapsed() >= RELAY_FAULT_DELAY;
             if probe(sender.peer.node, transport).await {
                 return;
             }
-            // Only now is the route at fault. The first failure may have been a restart of the peer.
-            sender.set_relayed(true);
+            sender.set_relayed(is_lasting);
         }
     };
-    tokio::select! {
-        () = send_frames(inner, sender, stream) => {}
-        () = direct_route_restored => {}
-    }
+    let is_restored = tokio::select! {
+        () = send_frames(inner, sender, stream) => false,
+        () = direct_route_restored => true,
+    };
     sender.set_relayed(false);
+    is_restored
 }
 
 /// Writes frames to `stream` until the connection is lost or the link is closed.
