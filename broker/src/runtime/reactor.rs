@@ -2326,6 +2326,10 @@ impl Reactor {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::access::command::PolicyChange;
+    use quorate_model::access::{
+        Action, ManagedBy, Permission, Policy, Rule, RuleId, RuleTopic, StoredRule,
+    };
     use quorate_model::ids::{ObjectId, Timestamp};
     use quorate_model::message_log::{Author, Delay, Record};
     use quorate_model::object::{CatalogChange, Object, ObjectKind, ObjectName, ObjectSpec};
@@ -2409,6 +2413,59 @@ mod tests {
         let long = MessageRef::new(short.meta, &topic, &[], b"x");
         reactor.delivery_handler().deliver_locally(&long);
         assert_eq!(reactor.turn.work(), 64 * 61);
+    }
+
+    /// Has `count` rules with this topic.
+    fn policy_allowing(topic: &str, count: u64) -> Policy {
+        let topic = RuleTopic::filter(topic).unwrap();
+        let mut policy = Policy::default();
+        for id in 1..=count {
+            policy.apply(PolicyChange::RuleAdded(StoredRule {
+                id: RuleId::new(id),
+                priority: 0,
+                source: ManagedBy::Api,
+                rule: Rule::new(Permission::Allow, Action::All, topic.clone()),
+            }));
+        }
+        policy
+    }
+
+    fn costly_policy() -> Policy {
+        policy_allowing(&format!("t{}", "/+".repeat(127)), 1_000)
+    }
+
+    #[test]
+    fn delivery_counts_as_more_work_if_its_rules_are_costly() {
+        let work_under = |policy: Policy| {
+            let mut reactor = reactor_with_subscribers(64);
+            reactor.shared.policy.set(&policy);
+            let message = message(QoS::AtMostOnce, b"x");
+            reactor.delivery_handler().deliver_locally(&message);
+            reactor.turn.work()
+        };
+        assert_eq!(work_under(policy_allowing("t", 1_000)), 64);
+        assert!(work_under(costly_policy()) > 64 * 100);
+    }
+
+    #[test]
+    fn sweep_takes_more_turns_if_the_rules_are_costly() {
+        let turns_under = |policy: Policy| {
+            let mut reactor = reactor_with_subscribers(256);
+            reactor.shared.policy.set(&policy);
+            reactor.sweep.restart(reactor.sessions.slot_count());
+            let mut turns = 0;
+            while reactor.sweep.is_active() {
+                reactor.turn.start();
+                reactor.sweep.start_turn(SWEEP_SLOTS_PER_TURN);
+                // Other work must not slow a sweep down.
+                reactor.turn.spend_budget();
+                reactor.advance_sweep();
+                turns += 1;
+            }
+            turns
+        };
+        assert_eq!(turns_under(policy_allowing("t", 1_000)), 1);
+        assert!(turns_under(costly_policy()) > 1);
     }
 
     #[test]
