@@ -27,6 +27,8 @@ use crate::util::{Sweep, TenantSweeps};
 
 /// Session slots that a sweep visits in one turn.
 pub(crate) const SWEEP_SLOTS_PER_TURN: u32 = 1_024;
+/// The work after which a sweep visits no further slot in this turn, about 20 ms.
+pub(crate) const SWEEP_WORK_PER_TURN: usize = 128 * 1_024;
 /// What each certificate of a chain counts for when that is verified again. Its signature takes up
 /// to a millisecond.
 const SLOTS_PER_CERTIFICATE: u32 = 128;
@@ -212,6 +214,7 @@ impl RevocationHandler<'_> {
             }
         }
         entry.access.on_reviewed(may_receive_all);
+        self.turn.add_work(entry.access.take_work());
     }
 
     /// An offline session keeps its messages, because it is reviewed again when it resumes.
@@ -225,6 +228,7 @@ impl RevocationHandler<'_> {
         let is_denied =
             |topic: &str, group: Option<&str>| access.denies_at_every_qos(&client, topic, group);
         let (count, undelivered) = entry.session.withdraw(is_denied);
+        self.turn.add_work(entry.access.take_work());
         if count == 0 {
             return;
         }

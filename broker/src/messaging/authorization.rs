@@ -298,6 +298,7 @@ fn reload(
     if entry.access.update(client, &policy, version) {
         turn.emit(Effect::ReviewSubscriptions(handle));
     }
+    turn.add_work(entry.access.take_work());
     if entry.access.take_has_missed_messages() && entry.connection.is_some() {
         sessions.disconnect(session, ReasonCode::UseAnotherServer, connections, turn);
         return false;

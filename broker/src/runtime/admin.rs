@@ -786,7 +786,10 @@ impl Tables<'_> {
             let parsed = ObjectFilter::parse(client.tenant(), filter.as_str());
             let is_too_narrow = parsed.is_ok_and(|parsed| !parsed.covers(topics));
             let is_unfit = is_too_narrow || topics.iter().any(is_denied);
-            if is_unfit && objects::resolve(entry, filter, qos, self.shared).is_ok() {
+            let is_cut_off = is_unfit && objects::resolve(entry, filter, qos, self.shared).is_ok();
+            // The session's next publisher must not pay for these checks.
+            entry.access.take_work();
+            if is_cut_off {
                 return ConsumerCheck::Unfit(client.clone(), filter.clone());
             }
         }
@@ -816,6 +819,8 @@ impl Tables<'_> {
         } else {
             entry.access.coverage(client, topics, group, qos) == Coverage::None
         };
+        // The session's next publisher must not pay for this check.
+        entry.access.take_work();
         Some(SubscriptionReport {
             client: client.clone(),
             is_connected: entry.connection.is_some(),

@@ -45,7 +45,7 @@ use crate::clients::ownership::{
     self, Hangup, Hangups, LifecycleHandler, Ownership, OwnershipHandler, Releases,
 };
 use crate::clients::presence;
-use crate::clients::revocation::{RevocationHandler, SWEEP_SLOTS_PER_TURN};
+use crate::clients::revocation::{RevocationHandler, SWEEP_SLOTS_PER_TURN, SWEEP_WORK_PER_TURN};
 use crate::clients::shedding::Shedder;
 use crate::internode::message_log::{LogWaiter, TailBatch};
 use crate::internode::peers::{BatchKey, Marker, ReceivedBatch, read_entries_while, split_marker};
@@ -1978,7 +1978,8 @@ impl Reactor {
     }
 
     fn advance_sweep(&mut self) {
-        while self.revocation_handler().sweep_next() {
+        let end = self.turn.work() + SWEEP_WORK_PER_TURN;
+        while self.turn.work() < end && self.revocation_handler().sweep_next() {
             self.run_effects();
         }
         while self.revocation_handler().verify_next() {

@@ -13,13 +13,14 @@
 //! name the group alone, and by those rules together with the ones that name no group. A rule
 //! without a group can therefore keep a client out of a protected group, but cannot let it in.
 
+use std::cell::Cell;
 use std::iter;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::policy::{Policy, ProtectedGroups, RuleList, Scope};
 use super::principal::{Method, Principal, WillAuthor};
-use super::rule::{Action, Permission, QosSet, Rule, RuleId, StoredRule};
+use super::rule::{Action, NameMatcher, Permission, QosSet, Rule, RuleId, StoredRule};
 use super::topic::{Placeholders, Relation, RuleTopic};
 use super::user::UserName;
 use crate::digest::RowHasher;
@@ -32,6 +33,13 @@ use crate::topic::reserved::{CERTIFICATES_PREFIX, object_topic};
 /// A list of up to this many rules is copied for a client if that leaves some of them out. Longer
 /// ones are always shared, to bound the memory per session.
 const MAX_NARROWED_RULES: usize = 32;
+
+/// The *cost* of looking at a rule, in estimated nanoseconds. Each byte of its topic adds one.
+const RULE_COST: usize = 16;
+/// The cost of each byte of a name that is matched with a regular expression.
+const REGEX_COST_PER_BYTE: usize = 256;
+/// A `+` in a rule skips this many bytes of the request's topic for a cost of one.
+const SKIPPED_BYTES_PER_COST: usize = 32;
 
 /// What rules can know about a client.
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +59,8 @@ pub struct Permissions {
     protected_groups: Option<ProtectedGroups>,
     is_superuser: bool,
     denies_by_default: bool,
+    /// See [`Self::take_cost`]. No decision depends on it.
+    cost: Cell<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,12 +170,19 @@ impl Policy {
             .is_some_and(|principal| self.is_superuser(principal));
         let tenant = client.tenant();
         let lists = self.lists_for(client);
+        let present = lists.into_iter().flatten();
+        let short = present.filter(|list| list.len() <= MAX_NARROWED_RULES);
+        let narrowing_cost: usize = short
+            .flat_map(|list| list.iter())
+            .map(|stored| regex_cost(&stored.rule, client))
+            .sum();
         Permissions {
             lists: lists.map(|list| Some(narrowed(list?, client))),
             protected_groups: self.protected_groups(tenant).cloned(),
             is_superuser,
             denies_by_default: self.settings_of(tenant).denies_by_default
                 || grant.is_some_and(|grant| grant.rules.is_some()),
+            cost: Cell::new(narrowing_cost),
         }
     }
 
@@ -345,6 +362,10 @@ impl<'a> Client<'a> {
         self.principal.map(|principal| principal.name.plain())
     }
 
+    fn name_bytes(self) -> usize {
+        self.user().map_or(0, str::len)
+    }
+
     fn placeholders(self) -> Placeholders<'a> {
         Placeholders {
             username: self.user(),
@@ -378,6 +399,24 @@ impl Permissions {
     /// Whether everything but publishing to a reserved topic is allowed.
     pub const fn is_unrestricted(&self) -> bool {
         self.is_superuser || !self.denies_by_default
+    }
+
+    /// Estimates the nanoseconds that decisions have taken since the previous call. The first call
+    /// includes the selection of the client's rules.
+    #[inline]
+    pub fn take_cost(&self) -> usize {
+        self.cost.take()
+    }
+
+    #[inline]
+    fn add_cost(&self, rule: &Rule, client: Client<'_>, topics: &str) {
+        let mut cost = RULE_COST + regex_cost(rule, client);
+        cost += rule.topic.as_str().map_or(0, str::len);
+        cost += topics.len() / SKIPPED_BYTES_PER_COST;
+        if rule.topic.has_placeholders() {
+            cost += client.name_bytes() + client.id.len();
+        }
+        self.cost.set(self.cost.get().saturating_add(cost));
     }
 
     /// Whether a rule applies to the literal filter of a SUBSCRIBE. Only such a rule can deny a
@@ -538,6 +577,7 @@ impl Permissions {
         };
         let grant_rules = client.grant_rules().iter();
         for rule in grant_rules.filter(|rule| groups.selects(rule)) {
+            self.add_cost(rule, client, topics);
             let relation = relation(rule, client, request, topics);
             if let Some(decision) = apply(rule.permission, relation, Reason::GrantRule) {
                 return decision;
@@ -545,6 +585,7 @@ impl Permissions {
         }
         let stored_rules = self.rules().filter(|stored| groups.selects(&stored.rule));
         for StoredRule { id, rule, .. } in stored_rules {
+            self.add_cost(rule, client, topics);
             let relation = relation(rule, client, request, topics);
             if let Some(decision) = apply(rule.permission, relation, Reason::Rule(*id)) {
                 return decision;
@@ -580,6 +621,18 @@ fn narrowed(list: &RuleList, client: Client<'_>) -> RuleList {
         return Arc::clone(list);
     }
     Arc::new(list.iter().filter(is_relevant).cloned().collect())
+}
+
+#[inline]
+fn regex_cost(rule: &Rule, client: Client<'_>) -> usize {
+    let mut bytes = 0;
+    if matches!(rule.user, NameMatcher::Regex(_)) {
+        bytes += client.name_bytes();
+    }
+    if matches!(rule.client, NameMatcher::Regex(_)) {
+        bytes += client.id.len();
+    }
+    bytes * REGEX_COST_PER_BYTE
 }
 
 /// The rule's topics for this client. `None` for all topics.

@@ -97,6 +97,10 @@ impl RuleTopic {
         }))
     }
 
+    pub(super) const fn has_placeholders(&self) -> bool {
+        matches!(self, Self::Filter(template) if template.has_placeholders)
+    }
+
     /// The filter as written, or `None` for `Any`.
     pub fn as_str(&self) -> Option<&str> {
         match self {

@@ -624,6 +624,7 @@ impl DeliveryHandler<'_> {
         } else {
             entry.access.may_receive(client, message.topic, target)
         };
+        self.turn.add_work(entry.access.take_work());
         if !may_receive {
             if let Some(stamp) = stamp.filter(|_| may_be_duplicate && qos == QoS::ExactlyOnce) {
                 entry.session.release_unsent(stamp.position);

@@ -209,7 +209,9 @@ impl ObjectHandler<'_> {
         };
         let served = client.served.get(filter).copied();
         let expected = served.map(|(id, _)| id).or(start.map(|(id, _)| id));
-        let resolved = match resolve(entry, filter, params.qos, self.shared) {
+        let resolution = resolve(entry, filter, params.qos, self.shared);
+        self.turn.add_work(entry.access.take_work());
+        let resolved = match resolution {
             Ok(resolved) if expected.is_none_or(|id| id == resolved.id()) => resolved,
             // The object has been deleted, and another created with its name.
             Ok(_) => return self.disconnect(session, ReasonCode::TopicFilterInvalid),

@@ -731,7 +731,9 @@ impl ReadHandler<'_> {
         );
         let entry = &mut self.sessions[session];
         let dispatched = &self.log_reader.dispatched;
-        match withholding::dispose(logged, &target, entry, dispatched, self.shared) {
+        let disposition = withholding::dispose(logged, &target, entry, dispatched, self.shared);
+        self.turn.add_work(entry.access.take_work());
+        match disposition {
             Disposition::Deliver => self.pass_on(logged, target),
             Disposition::Skip => true,
             Disposition::Withheld => {

@@ -254,6 +254,7 @@ impl PublishHandler<'_> {
         let is_authorized = entry
             .access
             .may_publish(client, topic, publish.qos, publish.retain);
+        self.turn.add_work(entry.access.take_work());
         let entry = &self.sessions[session];
         let limits = self.sessions.limits();
         let client = entry.session.client_id();

@@ -301,6 +301,7 @@ impl SubscribeHandler<'_> {
             other => other.map(|()| None),
         };
         let entry = &mut self.sessions[session];
+        self.turn.add_work(entry.access.take_work());
         let client = entry.session.client_id();
         let seek = match admitted {
             Ok(seek) => seek,
@@ -318,6 +319,7 @@ impl SubscribeHandler<'_> {
             }
         };
         entry.access.on_subscribed(client, &filter, options.qos);
+        self.turn.add_work(entry.access.take_work());
         if let Some(seek) = seek {
             self.start_seek(seek);
         }

@@ -22,6 +22,8 @@ use crate::state::connection::Identity;
 const MAX_CACHED_TOPIC_BYTES: usize = 128;
 /// Bounds the work per message for suspended subscriptions, which no index covers.
 const MAX_SEARCHED_SUSPENDED: usize = 64;
+/// The cost of checks that counts as one unit of work. A check against a few rules costs less.
+const COST_PER_WORK: usize = 256;
 
 /// The checks take the session's client ID, which is stored elsewhere.
 #[derive(Debug)]
@@ -150,10 +152,12 @@ impl SessionAccess {
             Some(current) => {
                 current.group_verdicts = GroupVerdicts::default();
                 let is_outdated = mem::take(&mut current.is_outdated);
-                if !is_outdated && current.permissions.is_same_as(&permissions) {
+                let is_same = !is_outdated && current.permissions.is_same_as(&permissions);
+                // Even if they are the same, because `take_work` must count their selection.
+                current.permissions = permissions;
+                if is_same {
                     return false;
                 }
-                current.permissions = permissions;
                 current.fingerprint = OnceCell::new();
                 current.awaits_review = true;
                 current.last_allowed.0.clear();
@@ -161,6 +165,15 @@ impl SessionAccess {
         }
         self.checks_deliveries = true;
         true
+    }
+
+    /// The work of the checks since the previous call, in the units of `Turn::add_work`. Call it
+    /// after checking, or the session's next message pays.
+    #[inline]
+    pub(crate) fn take_work(&self) -> usize {
+        self.restrictions.as_ref().map_or(0, |restrictions| {
+            restrictions.permissions.take_cost() / COST_PER_WORK
+        })
     }
 
     /// Records whether the client may receive everything that its subscriptions match.
