@@ -216,6 +216,34 @@ fn authenticator_is_not_removed_behind_the_back_of_a_stopped_node() {
 }
 
 #[test]
+fn authenticator_with_conflicting_values_does_not_use_the_keys_of_its_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(directory.path(), 1, 0);
+    cluster.add_replicant(
+        cluster
+            .new_replicant(directory.path(), "rep1")
+            .with(["auth.jwt.secret=hunter2"]),
+    );
+    let core = &cluster.cores[0];
+    let node = &mut cluster.replicants[0];
+    wait_serving(node);
+    assert!(accepts_token(node.mqtt_address()));
+    node.terminate();
+
+    // The certificate needs a key, which this node's own configuration lacks.
+    core.cli("config set auth.jwt.secret replacement auth.jwt.cert /lacks-a-key")
+        .expect_success();
+    node.start();
+    wait_serving(node);
+    assert!(!accepts_token(node.mqtt_address()));
+
+    core.cli("config set auth.allow_anonymous false")
+        .expect_success();
+    core.cli("config unset auth.jwt").expect_success();
+    wait_for_value("the login", true, || accepts_token(node.mqtt_address()));
+}
+
+#[test]
 fn change_that_disconnects_clients_needs_confirmation() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::start_serving(directory.path(), "single", Vec::new());
