@@ -28,6 +28,8 @@ pub struct BrokerConfig {
     pub auth_jwt: JwtConfig,
     pub auth_http: HttpAuthConfig,
     pub auth_postgres: PostgresAuthConfig,
+    /// These stay in the listeners' chains, but their sections are off, so they admit no client.
+    pub conflicting_authenticators: Vec<AuthMethod>,
     /// Seeds the hash tables, so that clients cannot choose colliding topics or client IDs.
     pub hash_seed: u64,
     /// The initial value of `Descriptors::limit`. `None` for no limit.
@@ -95,9 +97,10 @@ impl BrokerConfig {
             timing: config.cluster.timeouts(),
             sessions: config.sessions.clone(),
             auth: config.auth.clone(),
-            auth_jwt: config.auth_jwt.clone(),
-            auth_http: config.auth_http.clone(),
-            auth_postgres: config.auth_postgres.clone(),
+            auth_jwt: usable(&config.auth_jwt, AuthMethod::Jwt, config),
+            auth_http: usable(&config.auth_http, AuthMethod::Http, config),
+            auth_postgres: usable(&config.auth_postgres, AuthMethod::Postgres, config),
+            conflicting_authenticators: config.conflicting_authenticators.clone(),
             hash_seed,
             max_descriptors: None,
             memory_limit: None,
@@ -109,13 +112,15 @@ impl BrokerConfig {
     /// to anonymous clients.
     pub(crate) fn chain(&self, listener: &Listener) -> Chain {
         let mut external = Vec::new();
-        external.extend(self.auth_jwt.is_enabled().then_some(AuthMethod::Jwt));
-        external.extend(self.auth_http.url.is_some().then_some(AuthMethod::Http));
-        external.extend(
-            self.auth_postgres
-                .is_enabled()
-                .then_some(AuthMethod::Postgres),
-        );
+        for (method, is_enabled) in [
+            (AuthMethod::Jwt, self.auth_jwt.is_enabled()),
+            (AuthMethod::Http, self.auth_http.url.is_some()),
+            (AuthMethod::Postgres, self.auth_postgres.is_enabled()),
+        ] {
+            if is_enabled || self.conflicting_authenticators.contains(&method) {
+                external.push(method);
+            }
+        }
         Chain::new(listener, &self.auth, &external)
     }
 
@@ -148,6 +153,15 @@ impl BrokerConfig {
             Some(threads) => usize::from(threads.get()),
             None => std::thread::available_parallelism().map_or(1, NonZeroUsize::get),
         }
+    }
+}
+
+/// An authenticator's section, or the default, which is off, if its values conflict.
+fn usable<S: Clone + Default>(section: &S, method: AuthMethod, config: &Config) -> S {
+    if config.conflicting_authenticators.contains(&method) {
+        S::default()
+    } else {
+        section.clone()
     }
 }
 

@@ -32,6 +32,7 @@ pub use self::secrets::resolve_secret;
 use self::show::Listing;
 use crate::diagnostics::{ConfigError, Problem, ValueOrigins};
 use crate::sections::Config;
+use crate::sections::auth::AuthMethod;
 
 /// Supplied by the caller: this crate never reads the process's environment or arguments itself.
 #[derive(Clone, Debug, Default)]
@@ -71,7 +72,7 @@ impl LoadedConfig {
     /// conflict with the file of a node that was down when the value was set.
     ///
     /// A listener with such a value is disabled, because the value may be what protects it.
-    /// Likewise, an authenticator that is left out still ends anonymous access.
+    /// Likewise, such an authenticator admits no client, and still ends anonymous access.
     pub fn with_valid_overrides(&self, overrides: &[(String, String)]) -> (Self, Vec<Problem>) {
         if let Ok(effective) = self.with_overrides(overrides) {
             return (effective, Vec::new());
@@ -100,7 +101,14 @@ impl LoadedConfig {
                 disabling.push((String::from("auth.allow_anonymous"), String::from("false")));
             }
         }
-        let effective = effective.with_overrides(&disabling).unwrap_or(effective);
+        let mut effective = effective.with_overrides(&disabling).unwrap_or(effective);
+        for method in [AuthMethod::Jwt, AuthMethod::Http, AuthMethod::Postgres] {
+            let prefix = format!("auth.{}.", method.as_str());
+            let mut left_out = groups.iter().flatten();
+            if left_out.any(|(path, _)| path.starts_with(&prefix)) {
+                effective.config.conflicting_authenticators.push(method);
+            }
+        }
         (effective, problems)
     }
 

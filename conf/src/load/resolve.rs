@@ -146,6 +146,7 @@ pub(super) fn extract(layers: &mut Layers) -> Result<Config, Problem> {
         auth_jwt: layers.extract("auth.jwt")?,
         auth_http: layers.extract("auth.http")?,
         auth_postgres: layers.extract("auth.postgres")?,
+        conflicting_authenticators: Vec::new(),
         admin: layers.extract("admin")?,
         admin_oidc: layers.extract("admin.oidc")?,
         log: layers.extract("log")?,

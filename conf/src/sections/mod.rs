@@ -36,6 +36,9 @@ pub struct Config {
     pub auth_jwt: auth::JwtConfig,
     pub auth_http: auth::HttpAuthConfig,
     pub auth_postgres: auth::PostgresAuthConfig,
+    /// The authenticators whose cluster-wide values this node cannot apply. They must admit no
+    /// client, because those values may retire a key that their sections still have.
+    pub conflicting_authenticators: Vec<auth::AuthMethod>,
     pub admin: admin::AdminConfig,
     pub admin_oidc: admin::OidcConfig,
     pub log: log::LogConfig,
