@@ -122,6 +122,25 @@ fn full_delayed_quota_refuses_only_delayed_publishes() {
     wait_for_reason("$delayed/600/t", "Success");
 }
 
+#[test]
+fn delayed_cancel_during_a_burst_accounts_for_every_message() {
+    const COUNT: u64 = 200;
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "node", Vec::new());
+    stdout(&node, "stream create seen --topic t");
+    let mut subscriber = connect_v5(node.mqtt_address(), "subscriber");
+    subscriber.subscribe_to("t", QoS::AtMostOnce);
+    let mut timer = connect_v5(node.mqtt_address(), "timer");
+    for _ in 0..COUNT {
+        timer.publish(&message("$delayed/1/t", QoS::AtLeastOnce, b""));
+    }
+    subscriber.expect_message("t", b"");
+    let cancelled = query(&node, "delayed cancel --all --yes")["count"].take();
+    assert_eq!(query(&node, "delayed list")["total"], 0);
+    let published = offsets(&node, "seen").len() as u64;
+    assert_eq!(cancelled, COUNT - published);
+}
+
 fn read_a_stream(node: &Node) {
     let created = query(node, "stream create plant --topic plant/# --max-age off");
     assert_eq!(created["id"], 1);

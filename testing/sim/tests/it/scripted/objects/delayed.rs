@@ -184,3 +184,25 @@ fn planned_stop_during_a_burst_publishes_no_delayed_message_twice() {
         assert_eq!(stats(sim, stream).held.messages, COUNT);
     });
 }
+
+/// Machine 1 is asked, whether or not it leads the shard.
+#[test]
+fn cancelling_during_a_burst_counts_no_message_that_is_published() {
+    const COUNT: u64 = 100;
+    run(cluster(3, 1), |sim| {
+        let stream = create(sim, "s", spec(ObjectKind::Stream, "t"));
+        let mut client = sim.subscribed(4, "client", "t/a");
+        for _ in 0..COUNT {
+            client.publish(&qos1("$delayed/5/t/a", b""));
+        }
+        client.publish(&qos1("$delayed/3600/t/a", b""));
+        client.expect_message("t/a", b"");
+        drop(client);
+        let cancelled = purge_client(sim, ObjectId::DELAYED, "client");
+        sim.wait_until("none is left", || {
+            stats(sim, ObjectId::DELAYED).held.messages == 0
+        });
+        assert!(cancelled > 0);
+        assert_eq!(cancelled + stats(sim, stream).held.messages, COUNT + 1);
+    });
+}
