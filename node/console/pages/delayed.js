@@ -121,7 +121,7 @@ function cancelOne({ id, topic }) {
 function cancelAll(total) {
   confirmDialog({
     title: 'Cancel all delayed messages',
-    text: `Discard all delayed messages (currently ${count(total)})? Only those that are already due will be published.`,
+    text: `Discard all delayed messages (currently ${count(total)})? Those that are just being published are spared.`,
     action: 'Discard',
     submit: () => api.delete('delayed', { force: true }),
     done: (result) => toast(`Cancelled ${plural(result.count, 'delayed message')}`),

@@ -700,7 +700,15 @@ impl GroupDeliveryState {
         matches!(&self.progress, Progress::Schedule(schedule) if schedule.is_gone(tables, offset))
     }
 
-    /// Takes back and forgets a message that is gone.
+    /// Whether a consumer has been sent the object's message, and has neither returned nor failed it.
+    pub(super) fn may_be_delivered(&self, offset: Offset) -> bool {
+        let entry = self.in_flight.get(&offset);
+        let is_acked =
+            matches!(&self.progress, Progress::Schedule(schedule) if schedule.is_acked(offset));
+        is_acked || entry.is_some_and(|entry| entry.is_sent)
+    }
+
+    /// Takes back and forgets a message that is gone or withheld.
     pub(super) fn forget(&mut self, offset: Offset) {
         self.release(offset);
         self.queue.remove(&offset);

@@ -37,6 +37,8 @@ use super::schedule::{OutcomesAhead, Schedule};
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same for an object. Its leader does not know which reactors have members, and always waits.
 const OBJECT_RECOVERY_TIME: Duration = Duration::from_millis(1_250);
+/// How long a delayed message is withheld if the request that cancels it is abandoned.
+const WITHHOLD_TIME: Duration = Duration::from_secs(10);
 /// A session is closed after this long without a request. Must exceed the wait of an idle poll.
 const SESSION_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Above this many queued messages in all groups together, each group queues only one.
@@ -152,6 +154,9 @@ pub(super) struct Dispatcher {
     to_checkpoint: BTreeSet<GroupId>,
     /// The queues with a deferred publisher that may have room again.
     to_refill: BTreeSet<GroupId>,
+    /// The delayed messages that are being cancelled, and until when no consumer is sent them. Each
+    /// tick drops those that the shard has removed.
+    withheld: BTreeMap<Offset, Instant>,
     /// Where the periodic review, the checkpoints and the refills continue.
     next_review: GroupId,
     next_checkpoint: GroupId,
@@ -184,6 +189,7 @@ impl Dispatcher {
             to_review: BTreeSet::new(),
             to_checkpoint: BTreeSet::new(),
             to_refill: BTreeSet::new(),
+            withheld: BTreeMap::new(),
             next_review: 0,
             next_checkpoint: 0,
             next_refill: 0,
@@ -517,6 +523,7 @@ impl Dispatcher {
     ) -> Result<Vec<(Offset, GroupId)>, FeedRefusal> {
         let mut outbox = mem::take(&mut self.session(consumer, session)?.outbox);
         let tables = source.objects();
+        let delayed = self.delayed_group();
         let mut gone = Vec::new();
         let mut taken = Vec::new();
         let mut offsets = BTreeSet::new();
@@ -545,7 +552,8 @@ impl Dispatcher {
                 && let Some(cost) = group.unsent_cost(consumer, offset)
             {
                 name_bytes += u64::from(is_first) * group.filter.as_str().len() as u64;
-                if group.is_gone(&tables, offset) {
+                let is_withheld = Some(id) == delayed && self.withheld.contains_key(&offset);
+                if is_withheld || group.is_gone(&tables, offset) {
                     gone.push((id, offset));
                     continue;
                 }
@@ -562,6 +570,39 @@ impl Dispatcher {
         }
         taken.sort_unstable();
         Ok(taken)
+    }
+
+    fn delayed_group(&self) -> Option<GroupId> {
+        self.ids.get(&GroupKey::Object(ObjectId::DELAYED)).copied()
+    }
+
+    /// Stops sending these delayed messages, and returns those that no consumer can publish. One
+    /// that a consumer holds is withheld too, so that a later call gets it if it comes back.
+    pub(super) fn withhold_delayed(
+        &mut self,
+        source: &impl Source,
+        now: Instant,
+        offsets: &[Offset],
+    ) -> Result<Vec<Offset>, FeedRefusal> {
+        if now < self.object_recovery_deadline {
+            return Err(FeedRefusal::unavailable(
+                "the shard's new leader does not know yet which messages are being published",
+            ));
+        }
+        let tables = source.objects();
+        let group = self.delayed_group().and_then(|id| self.groups.get(&id));
+        let mut unsent = Vec::new();
+        for &offset in offsets {
+            // Its ack may have been committed since the caller found it.
+            if tables.pending(ObjectId::DELAYED, offset).is_none() {
+                continue;
+            }
+            self.withheld.insert(offset, now + WITHHOLD_TIME);
+            if !group.is_some_and(|group| group.may_be_delivered(offset)) {
+                unsent.push(offset);
+            }
+        }
+        Ok(unsent)
     }
 
     fn wake_waiting_groups(&mut self, id: ConsumerId, session: u64) -> Result<(), FeedRefusal> {
@@ -712,6 +753,12 @@ impl Dispatcher {
             is_active
         });
         self.review_successors(source, now);
+        if !self.withheld.is_empty() {
+            let tables = source.objects();
+            self.withheld.retain(|offset, until| {
+                now < *until && tables.pending(ObjectId::DELAYED, *offset).is_some()
+            });
+        }
         let expired = self.recovery_deadline.take_if(|deadline| *deadline <= now);
         if expired.is_some() {
             self.to_review.extend(self.groups.keys());

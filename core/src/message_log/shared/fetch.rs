@@ -347,6 +347,20 @@ pub(crate) async fn waiting_publishers(
     with_dispatcher(shard, term, list).await.ok()?
 }
 
+/// Keeps delayed messages from being published while they are removed. Returns those for which
+/// that is not too late. Fails unless this core leads the shard.
+pub(crate) async fn withhold_delayed(
+    core: &Core,
+    shard: &Shard,
+    term: u64,
+    offsets: &[Offset],
+) -> Result<Vec<Offset>, FeedRefusal> {
+    let source = ShardSource { core, shard };
+    let withhold =
+        |dispatcher: &mut Dispatcher| dispatcher.withhold_delayed(&source, Instant::now(), offsets);
+    with_dispatcher(shard, term, withhold).await?
+}
+
 /// Commits the cursors of logged groups while this core leads the session shard. Never returns.
 pub(crate) async fn commit_cursors(core: Core, shard: Shard) {
     leader_task(&shard.replica, CHECKPOINT_INTERVAL, |()| {

@@ -622,6 +622,11 @@ impl Schedule {
         due.map(|(offset, _)| *offset).collect()
     }
 
+    /// Whether the message has an ack that is not committed yet.
+    pub(super) fn is_acked(&self, offset: Offset) -> bool {
+        self.acked.contains_key(&offset)
+    }
+
     fn has_outcome(&self, offset: &Offset) -> bool {
         self.failed.contains_key(offset) || self.acked.contains_key(offset)
     }

@@ -67,17 +67,35 @@ pub(super) async fn run(
     run_on(node, caller, subject, operation, selected).await
 }
 
-/// Cancels the delayed messages of `tenant` that `query` selects, or else all of them.
+/// Which of a tenant's delayed messages to cancel.
+pub(super) enum Cancellation {
+    All,
+    Matching(BulkQuery),
+    Message(PartitionOffset),
+}
+
 pub(super) async fn cancel_delayed(
     node: &LocalNode,
     caller: &Caller,
     tenant: TenantId,
-    query: Option<BulkQuery>,
+    cancellation: Cancellation,
 ) -> Result<BulkResult, Problem> {
     let operation = Operation::PurgeMessages;
-    let mut selected = match query {
-        Some(query) => Selected::parse(&Audience::Tenant(tenant), operation, query)?,
-        None => Selected {
+    let mut selected = match cancellation {
+        Cancellation::Matching(query) => {
+            Selected::parse(&Audience::Tenant(tenant), operation, query)?
+        }
+        Cancellation::Message(id) => Selected {
+            filter: MessageFilter::default(),
+            range: Some(
+                id..PartitionOffset {
+                    offset: id.offset.next(),
+                    ..id
+                },
+            ),
+            description: format!("message {id}"),
+        },
+        Cancellation::All => Selected {
             filter: MessageFilter::default(),
             range: None,
             description: String::from("all"),
@@ -152,7 +170,8 @@ async fn run_on(
         node.audit(caller, audit_action, format!("{target}, count: {count}"))
             .await;
     }
-    let next = format!("{}-{}", scan.remaining.start, scan.remaining.end);
+    let unfinished = scan.unfinished();
+    let next = format!("{}-{}", unfinished.start, unfinished.end);
     Ok(BulkResult {
         count,
         next: (!scan.is_done()).then_some(next),

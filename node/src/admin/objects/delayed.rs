@@ -18,9 +18,11 @@ use quorate_model::message_log::objects::{
     Amount, BulkAction, ListRequest, MessageFilter, ObjectRequest, ObjectResponse, PendingAction,
     Selection,
 };
+use quorate_model::object::PartitionOffset;
 use utoipa_axum::routes;
 
 use super::audience::{Audience, local_tenants};
+use super::bulk::Cancellation;
 use super::messages::Scan;
 use super::{bulk, held_back, loss, messages};
 use crate::admin::access::{apply, current_policy, local_policy, require_finalized, try_again};
@@ -115,36 +117,33 @@ async fn cancel_all_delayed(
         return Err(Problem::usage("this request cancels all delayed messages")
             .with_hint("to select some, use the path `delayed/matching`"));
     }
-    if current_policy(&node).await?.tenants().are_in_use() {
-        let BulkResult { count, next } =
-            bulk::cancel_delayed(&node, &caller, scope.tenant, None).await?;
-        if next.is_some() {
-            let error = format!("time ran out after {count} messages; repeat the request");
-            return Err(try_again(error));
-        }
-        return Ok(Json(MessageCount { count }));
-    }
-    let mut cancelled = cancel(&node, &caller, scope.tenant, None).await?;
-    cancelled.count += cancel_due(&node, &caller).await?;
+    let is_shared = current_policy(&node).await?.tenants().are_in_use();
+    let cancelled = if is_shared || can_search(&node)? {
+        cancel_to_end(&node, &caller, scope.tenant, Cancellation::All).await?
+    } else {
+        cancel_not_due(&node, &caller, scope.tenant, None).await?
+    };
     Ok(Json(cancelled))
 }
 
-/// Removes what [`cancel`] spares. A held-back message is due during each of its checks, and would
-/// otherwise be published once its hold ends.
-async fn cancel_due(node: &LocalNode, caller: &Caller) -> Result<u64, Problem> {
-    if node.view(|view| view.cluster_version() < messages::SEARCH_VERSION)? {
-        return Ok(0);
+fn can_search(node: &LocalNode) -> Result<bool, Problem> {
+    node.view(|view| view.cluster_version() >= messages::SEARCH_VERSION)
+}
+
+/// For the paths whose response cannot say where to continue.
+async fn cancel_to_end(
+    node: &LocalNode,
+    caller: &Caller,
+    tenant: TenantId,
+    cancellation: Cancellation,
+) -> Result<MessageCount, Problem> {
+    let BulkResult { count, next } =
+        bulk::cancel_delayed(node, caller, tenant, cancellation).await?;
+    if next.is_some() {
+        let error = format!("time ran out after {count} messages; repeat the request");
+        return Err(try_again(error));
     }
-    let all = MessageFilter::default();
-    let object = ObjectId::DELAYED;
-    let count =
-        messages::resolve_matching(node, object, Selection::Waiting, BulkAction::Purge, &all)
-            .await?;
-    if count > 0 {
-        let target = format!("$delayed: all that were due, count: {count}");
-        node.audit(caller, "delayed.cancel", target).await;
-    }
-    Ok(count)
+    Ok(MessageCount { count })
 }
 
 /// Cancel one publisher's delayed messages.
@@ -159,11 +158,12 @@ async fn cancel_matching_delayed(
     scope: Scope,
     QueryParams(query): QueryParams<BulkQuery>,
 ) -> Result<Json<BulkResult>, Problem> {
-    let result = bulk::cancel_delayed(&node, &caller, scope.tenant, Some(query)).await?;
+    let cancellation = Cancellation::Matching(query);
+    let result = bulk::cancel_delayed(&node, &caller, scope.tenant, cancellation).await?;
     Ok(Json(result))
 }
 
-/// Cancel a delayed message that is not due yet.
+/// Cancel a delayed message that has not been published.
 #[utoipa::path(
     delete, path = "/api/v1/delayed/{id}", tag = "streams and queues",
     params(("id" = String, Path, description = "Message ID"), DiscardOptions, TenantParam),
@@ -178,7 +178,12 @@ async fn cancel_delayed(
     // An ID is never reused, so its owner cannot change before the cancellation.
     let mut cancelled = MessageCount { count: 0 };
     if owner_of(&node, &id).await? == Some(scope.tenant) {
-        cancelled = cancel(&node, &caller, scope.tenant, Some(&id)).await?;
+        cancelled = if can_search(&node)? {
+            let cancellation = Cancellation::Message(messages::parse_id(&id)?);
+            cancel_to_end(&node, &caller, scope.tenant, cancellation).await?
+        } else {
+            cancel_not_due(&node, &caller, scope.tenant, Some(&id)).await?
+        };
     }
     if cancelled.count == 0 {
         let error = format!("delayed message {id} is unknown, cancelled or already due");
@@ -232,7 +237,10 @@ async fn release_delayed(
 
 /// `None` if there is no such message.
 async fn owner_of(node: &LocalNode, id: &str) -> Result<Option<TenantId>, Problem> {
-    let offset = messages::parse_id(id)?.offset;
+    let PartitionOffset { number, offset } = messages::parse_id(id)?;
+    if number != ObjectId::DELAYED.partition_number() {
+        return Ok(None);
+    }
     let request = ObjectRequest::List(ListRequest {
         object: ObjectId::DELAYED,
         selection: Selection::Waiting,
@@ -247,8 +255,9 @@ async fn owner_of(node: &LocalNode, id: &str) -> Result<Option<TenantId>, Proble
     Ok(found.map(|message| TenantId::of(message.topic)))
 }
 
-/// The caller must have checked that `tenant` owns the message `id`, or else all of them.
-async fn cancel(
+/// Serves cluster version 3. The caller must have checked that `tenant` owns the message `id`, or
+/// else all of them.
+async fn cancel_not_due(
     node: &LocalNode,
     caller: &Caller,
     tenant: TenantId,

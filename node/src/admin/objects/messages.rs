@@ -14,7 +14,7 @@ use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{ObjectId, Offset};
 use quorate_model::message_log::objects::{
     Amount, BulkAction, ListRequest, Listing, MessageFilter, ObjectRequest, ObjectResponse,
-    ObjectStats, ObjectTables, Pending, PendingAction, Search, Selection,
+    ObjectStats, ObjectTables, Pending, PendingAction, Resolution, Search, Selection,
 };
 use quorate_model::message_log::{FetchedMessage, Record};
 use quorate_model::object::{Object, ObjectKind, Partition, PartitionOffset, StreamStart};
@@ -297,6 +297,9 @@ pub(crate) async fn resolve_matching(
 
 /// One pass over the messages of an object. The end of each partition is fixed when it gets there, so
 /// a flood cannot prolong it.
+///
+/// A purge spares the delayed messages that are being published. It returns to them until each has
+/// been published or cancelled.
 #[derive(Clone)]
 pub(super) struct Scan {
     /// Empty at the end.
@@ -304,7 +307,9 @@ pub(super) struct Scan {
     selection: Selection,
     filter: MessageFilter,
     /// Within one partition. The later ones remain too.
-    pub(super) remaining: Range<PartitionOffset>,
+    remaining: Range<PartitionOffset>,
+    /// The start of the first page in which a purge has spared a delayed message.
+    first_spared: Option<PartitionOffset>,
     /// The messages that have matched so far.
     pub(super) count: u64,
     /// Their size.
@@ -326,6 +331,7 @@ impl Scan {
             selection,
             filter,
             remaining: PartitionOffset::default()..PartitionOffset::default(),
+            first_spared: None,
             count: 0,
             bytes: 0,
         };
@@ -345,6 +351,11 @@ impl Scan {
 
     pub(super) fn is_done(&self) -> bool {
         self.partitions.is_empty()
+    }
+
+    /// The range with which a new scan would continue this one.
+    pub(super) fn unfinished(&self) -> Range<PartitionOffset> {
+        self.first_spared.unwrap_or(self.remaining.start)..self.remaining.end
     }
 
     /// Goes on with the first partition from `start` on.
@@ -386,18 +397,44 @@ impl Scan {
             end: end.offset,
             filter: self.filter.clone(),
         };
-        let request = ObjectRequest::Resolve(action, Box::new(search));
-        let ObjectResponse::Resolve(resolution) = read(node, request).await? else {
-            return Err(malformed_response());
-        };
+        let resolution = resolve_page(node, action, search.clone()).await?;
         self.count += resolution.count;
         self.bytes += resolution.bytes;
-        match resolution.next.filter(|next| *next < end.offset) {
+        let next = resolution.next.filter(|next| *next < end.offset);
+
+        let may_spare = partition == ObjectId::DELAYED && action == BulkAction::Purge;
+        if may_spare && self.first_spared.is_none() {
+            let page = Search {
+                end: next.unwrap_or(end.offset),
+                ..search
+            };
+            if resolve_page(node, BulkAction::Count, page).await?.count > 0 {
+                self.first_spared = Some(start);
+            }
+        }
+        match next {
             Some(next) if next <= start.offset => return Err(malformed_response()),
             Some(next) => self.remaining.start.offset = next,
-            None => self.enter(node, continuation(partition, None)).await?,
+            None => match self.first_spared.take() {
+                Some(spared) => {
+                    self.remaining.start = spared;
+                    sleep(RETRY_DELAY).await;
+                }
+                None => self.enter(node, continuation(partition, None)).await?,
+            },
         }
         Ok(())
+    }
+}
+
+async fn resolve_page(
+    node: &LocalNode,
+    action: BulkAction,
+    search: Search,
+) -> Result<Resolution, Problem> {
+    match read(node, ObjectRequest::Resolve(action, Box::new(search))).await? {
+        ObjectResponse::Resolve(resolution) => Ok(resolution),
+        _ => Err(malformed_response()),
     }
 }
 

@@ -23,7 +23,7 @@ pub(in crate::cli) enum DelayedCommand {
         #[command(flatten)]
         page: PageArgs,
     },
-    /// Cancel delayed messages that are not due yet, or are held back
+    /// Cancel delayed messages that have not been published yet
     Cancel {
         /// Message ID, as shown by `quorate delayed list`
         #[arg(required_unless_present_any = ["all", "user", "client"])]
