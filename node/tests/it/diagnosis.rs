@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::support::assertions::{EXIT_USAGE, assert_contains};
 use crate::support::ca::TestCa;
 use crate::support::client::{Client, connect_v5, message, tcp_connect};
-use crate::support::mqtt::{publish_numbers, resume};
+use crate::support::mqtt::{offline_session, publish_numbers, resume};
 use crate::support::node::Node;
 use crate::support::wait::{ensure, wait_for_listener, wait_until};
 
@@ -88,6 +88,22 @@ fn backlog_of_an_unloaded_session_is_withheld_while_it_lacks_part_of_its_filter(
     expect_finding(&node, "meter", "messages_withheld", "2 messages");
     node.cli("acl remove 2 --yes").expect_success();
     expect_finding(&node, "meter", "messages_waiting", "2 messages");
+}
+
+#[test]
+fn messages_that_expire_in_a_backlog_are_reported_for_its_session() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "solo", Vec::new());
+    offline_session(node.mqtt_address(), "meter");
+    offline_session(node.mqtt_address(), "bystander");
+    let mut short_lived = message("meter", QoS::AtLeastOnce, b"");
+    short_lived.properties.expiry_s = Some(1);
+    let mut publisher = connect_v5(node.mqtt_address(), "publisher");
+    publisher.publish(&short_lived);
+    publisher.publish(&short_lived);
+    expect_finding(&node, "meter", "backlog_expired", "count: 2,");
+    let findings = diagnose(&node, "bystander").findings;
+    assert!(findings.iter().all(|found| found.name != "backlog_expired"));
 }
 
 fn check_clients_that_never_got_in(node: &Node, tls_address: SocketAddr) {
