@@ -30,6 +30,7 @@ use crate::message_log::retention::budget::{self, Budget, SETTLING_MS, min_garba
 use crate::message_log::retention::compaction;
 use crate::message_log::retention::drops::{DropCause, Dropped};
 use crate::message_log::retention::error::{FailureStreak, RetentionError};
+use crate::message_log::retention::expired::Expired;
 use crate::message_log::retention::grace::{Grace, Sample};
 use crate::message_log::retention::liveness::{self, Liveness};
 use crate::message_log::server::LogServer;
@@ -154,8 +155,8 @@ enum Outcome {
     Interrupted,
 }
 
-/// How many needed messages a run leaves out, and why.
-type RunDrops = [(DropCause, u64); 2];
+/// The needed messages that a run leaves out, and why.
+type RunDrops = [(DropCause, Dropped); 2];
 
 #[derive(Clone)]
 struct NeededMessage {
@@ -278,8 +279,7 @@ impl Collector {
             };
             commit(log, step, trim).await?;
         }
-        let dropped = Dropped::unattributed(expired);
-        log.shards.drops.record(DropCause::MessageExpired, &dropped);
+        log.shards.drops.record(DropCause::MessageExpired, &expired);
         self.oldest_needed = oldest;
         Ok(before)
     }
@@ -367,10 +367,8 @@ impl Collector {
                 let (run, drops) = step.offload(|step| step.next_run(remaining)).await?;
                 range.start = run.kept.next;
                 commit(log, step, ShardCommand::Compact(Box::new(run))).await?;
-                for (cause, messages) in drops {
-                    log.shards
-                        .drops
-                        .record(cause, &Dropped::unattributed(messages));
+                for (cause, dropped) in drops {
+                    log.shards.drops.record(cause, &dropped);
                 }
             }
         }
@@ -465,30 +463,31 @@ impl Step {
         Ok(dropped)
     }
 
-    /// Returns the oldest needed message that has not expired, and the number of those before it
-    /// that have. `previous` is the result of the previous step.
+    /// Returns the oldest needed message that has not expired, and those before it that have.
+    /// `previous` is the result of the previous step.
     fn oldest_needed(
         &self,
         previous: Option<NeededMessage>,
-    ) -> Result<(Option<NeededMessage>, u64), IndexError> {
+    ) -> Result<(Option<NeededMessage>, Dropped), IndexError> {
         let mut liveness = Liveness::new(&self.sessions, self.state.objects(), self.shard.number);
         if let Some(NeededMessage { posting, filters }) = &previous
             && !self.expiry.has_expired(posting)
             && liveness.is_needed(filters, posting.offset, posting.view_revision)
         {
-            return Ok((previous, 0));
+            return Ok((previous, Dropped::default()));
         }
-        let mut expired = 0;
+        let mut expired = Expired::default();
         for extent in self.index.extents() {
             for (posting, filters) in liveness.needed_in(&self.index, extent)? {
                 // An expired message is counted only in the step that removes it.
                 if !self.expiry.has_expired(&posting) || posting.offset >= self.kept_from {
-                    return Ok((Some(NeededMessage { posting, filters }), expired));
+                    let dropped = expired.attribute(&self.sessions, self.shard.number);
+                    return Ok((Some(NeededMessage { posting, filters }), dropped));
                 }
-                expired += 1;
+                expired.add(&posting, &filters);
             }
         }
-        Ok((None, expired))
+        Ok((None, expired.attribute(&self.sessions, self.shard.number)))
     }
 
     fn ended_publishers(&self) -> Vec<SessionId> {
@@ -544,9 +543,10 @@ impl Step {
             compaction::plan_run(&self.index, &mut liveness, self.expiry, range.clone())?;
         let is_lost = |offset: &mut Offset| self.discarded.iter().any(|lost| lost.contains(offset));
         let lost = plan.offsets.extract_if(.., is_lost).count() as u64;
+        let expired = plan.expired.attribute(&self.sessions, self.shard.number);
         let drops = [
-            (DropCause::MessageExpired, plan.expired),
-            (DropCause::Lost, lost),
+            (DropCause::MessageExpired, expired),
+            (DropCause::Lost, Dropped::unattributed(lost)),
         ];
         let mut kept = MessageBatchWriter::default();
         let copy = |message: FetchedMessage<'_>| compaction::copy(message, &mut kept);

@@ -9,6 +9,7 @@ use quorate_model::ids::{Offset, ShardIndex};
 use quorate_model::message_log::{Addressees, FetchedMessage, MessageBatchWriter};
 
 use crate::message_log::index::{Expiry, Extent, IndexError, IndexSnapshot};
+use crate::message_log::retention::expired::Expired;
 use crate::message_log::retention::liveness::Liveness;
 
 /// A run is closed once it holds this much.
@@ -29,8 +30,8 @@ pub(super) struct RunPlan {
     pub(super) offsets: Vec<Offset>,
     /// The end of the offsets that the run replaces.
     pub(super) end: Offset,
-    /// The number of needed messages that are left out, because they have expired.
-    pub(super) expired: u64,
+    /// The needed messages that are left out, because they have expired.
+    pub(super) expired: Expired,
 }
 
 /// Chooses the snapshot point up to which compacting gains the most, if any gains anything.
@@ -108,7 +109,7 @@ pub(super) fn plan_run(
     let mut plan = RunPlan {
         offsets: Vec::new(),
         end: range.end,
-        expired: 0,
+        expired: Expired::default(),
     };
     let mut bytes = 0;
     let extents = index.extents_after(range.start);
@@ -127,7 +128,7 @@ pub(super) fn plan_run(
                 return Ok(plan);
             }
             if expiry.has_expired(&posting) {
-                plan.expired += 1;
+                plan.expired.add(&posting, &filters);
             } else {
                 bytes += posting.size().bytes as usize + filters.encoded_len();
                 plan.offsets.push(posting.offset);

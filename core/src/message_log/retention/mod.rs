@@ -11,6 +11,7 @@
 //! - `fair_share`: who pays when space runs short.
 //! - `lost`: names and discards the messages of entries that are damaged on every replica.
 //! - `drops`: counts and logs what consumers lose.
+//! - `expired`: which sessions lose the messages that have expired.
 //! - `total_backlog`: counts the messages that wait for any consumer.
 //! - `backpressure`: delays appends while retention is behind.
 //! - `purge`: deletes unneeded entries from the shard's Raft log.
@@ -25,6 +26,7 @@ pub(crate) mod compaction;
 pub(crate) mod disk_space;
 pub(crate) mod drops;
 pub(super) mod error;
+mod expired;
 pub(super) mod fair_share;
 mod grace;
 pub(crate) mod limits;
