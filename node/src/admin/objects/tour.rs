@@ -200,6 +200,19 @@ mod tests {
     }
 
     #[test]
+    fn failing_sink_stays_on_the_first_node_that_delivers() {
+        let status = |node: u64| (u64::from(node == 5), Condition::Failing);
+        assert_eq!(moves(status, true), [2, 3, 4, 1, 5]);
+    }
+
+    #[test]
+    fn outage_of_a_day_causes_seven_tours_that_all_return() {
+        let mut expected = [2_u64, 3, 4, 1, 5, 6, 1].repeat(3);
+        expected.extend([2, 3, 4, 1]);
+        assert_eq!(moves(|_| (0, Condition::Failing), true), expected);
+    }
+
+    #[test]
     fn other_failures_or_an_unreachable_server_move_nothing() {
         assert!(moves(|_| (0, Condition::Failing), true).is_empty());
         assert!(moves(|_| (0, Condition::Refused), false).is_empty());
