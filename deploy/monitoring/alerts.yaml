@@ -290,10 +290,12 @@ groups:
             A message has waited for `--alarm-age`. Check a queue's consumers or a sink's last error
             with `quorate {{ $labels.kind }} show {{ $labels.name }}`.
 
-      # The aggregation keeps the alert pending when the connector moves to another node.
+      # The aggregation keeps the alert pending when the connector moves to another node. The two
+      # are scraped at different times, so an evaluation can find the series on neither.
       - alert: QuorateConnectorFailing
         expr: max by (job, namespace, kind, name) (quorate_connector_failing) > 0
         for: 5m
+        keep_firing_for: 2m
         labels: { severity: warning }
         annotations:
           summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} keeps failing.

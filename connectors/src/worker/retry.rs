@@ -39,6 +39,10 @@ pub struct Status {
     pub last_error: Option<(Instant, String)>,
     /// While it is failing: the latest failure may be a denial of access to this node.
     pub is_refused: bool,
+    /// While it is failing: the pause that a sink's target has last asked for, up to a minute.
+    pub retry_after: Duration,
+    /// The worker has started with the failure of the sink's previous node.
+    pub is_inherited: bool,
     pub delivered: u64,
     pub skipped: u64,
     pub rejected: u64,

@@ -15,7 +15,7 @@ use quorate_model::object::{
 use quorate_model::stable_hash::stable_hash;
 use quorate_model::state::view::ClusterView;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::host::Host;
@@ -39,6 +39,8 @@ const TAKEOVER_DELAY: Duration = Duration::from_millis(1_250);
 const NEW_CONNECTOR_AGE_MS: u64 = 2_000;
 /// A worker that is to stop is aborted after this time. That only repeats messages.
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
+/// A move that has not happened this long after it was announced has failed.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(30);
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(6);
 const RECONCILE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const CONNECTION_TEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,6 +51,15 @@ pub struct Workers {
     shutdown: CancellationToken,
     /// A worker that is to stop stays here until it has done so.
     by_id: Mutex<BTreeMap<ObjectId, Worker>>,
+    /// Never locked before `by_id`.
+    arrivals: Mutex<BTreeMap<ObjectId, Arrival>>,
+}
+
+/// A partition of a failing sink that is about to move to this node.
+struct Arrival {
+    object: Object,
+    status: Status,
+    deadline: Instant,
 }
 
 struct Shared {
@@ -120,6 +131,7 @@ impl Workers {
             shared: Arc::new(shared),
             shutdown: CancellationToken::new(),
             by_id: Mutex::default(),
+            arrivals: Mutex::default(),
         });
         let supervisor = Box::pin(Arc::clone(&workers).supervise());
         // Detached: it ends with the host's runtime.
@@ -159,6 +171,25 @@ impl Workers {
                     worker.status.lock().clone(),
                 )
             })
+            .collect()
+    }
+
+    /// If this partition moves here soon, its worker starts with `status`.
+    pub fn inherit(&self, object: Object, status: Status) {
+        let arrival = Arrival {
+            object,
+            status,
+            deadline: Instant::now() + ARRIVAL_TIMEOUT,
+        };
+        self.arrivals.lock().insert(arrival.object.id, arrival);
+    }
+
+    /// The inherited statuses whose workers have yet to start.
+    pub fn arrivals(&self) -> Vec<(Object, Status)> {
+        let arrivals = self.arrivals.lock();
+        arrivals
+            .values()
+            .map(|arrival| (arrival.object.clone(), arrival.status.clone()))
             .collect()
     }
 
@@ -220,6 +251,10 @@ impl Workers {
 
     fn review(&self) {
         let mut workers = self.by_id.lock();
+        let now = Instant::now();
+        self.arrivals
+            .lock()
+            .retain(|_, arrival| now < arrival.deadline);
         let assignments = self.assignments();
         for (id, worker) in workers.iter() {
             if assignments.get(id) != Some(&worker.assignment) {
@@ -270,9 +305,12 @@ impl Workers {
     }
 
     fn start_worker(&self, assignment: Assignment, previous: Option<Worker>) -> Worker {
-        let status = previous
-            .as_ref()
-            .map_or_else(Arc::default, |worker| Arc::clone(&worker.status));
+        let arrival = self.arrivals.lock().remove(&assignment.object.id);
+        let status = match (&previous, arrival) {
+            (Some(worker), _) => Arc::clone(&worker.status),
+            (None, Some(arrival)) => Arc::new(Mutex::new(arrival.status)),
+            (None, None) => Arc::default(),
+        };
         let stop = self.shutdown.child_token();
         let has_started = Arc::default();
         let task = Task {
@@ -345,17 +383,20 @@ impl Task {
         if let Some(previous) = previous {
             // A panic has been reported already.
             let _ = previous.await;
+            self.status.lock().is_inherited = false;
         } else if age_ms > NEW_CONNECTOR_AGE_MS {
-            self.stop.run_until_cancelled(sleep(TAKEOVER_DELAY)).await;
+            let delay = TAKEOVER_DELAY.max(self.status.lock().retry_after);
+            self.stop.run_until_cancelled(sleep(delay)).await;
         }
         let connector = object.spec.connector();
         let is_paused = connector.is_some_and(|connector| connector.is_paused)
             || !self.assignment.tenancy.is_active;
-        self.status.lock().state = if is_paused {
-            State::Paused
-        } else {
-            State::Starting
-        };
+        let is_inherited = self.status.lock().is_inherited;
+        if is_paused {
+            self.status.lock().state = State::Paused;
+        } else if !is_inherited {
+            self.status.lock().state = State::Starting;
+        }
         self.has_started.store(true, Ordering::Release);
         if is_paused {
             self.stop.run_until_cancelled(self.stay_paused()).await;

@@ -17,7 +17,7 @@ use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use quorate_admin::api::{
     ClientRankingQuery, Code, DiscardLostRequest, DrainRequest, ObjectSettings, ObjectType,
-    Problem, PublishRequest, SubscriberQuery, TopicTreeRequest, TraceRequest,
+    Problem, PublishRequest, SubscriberQuery, TopicTreeRequest, TraceRequest, WorkerInfo,
 };
 use quorate_model::admin::KeyHash;
 use quorate_model::cluster::member::Member;
@@ -154,6 +154,8 @@ pub(super) enum Query {
     Deliveries { sink: u64 },
     /// `()`, once the worker of this sink or source has adopted its settings
     ReconcileWorker { id: u64 },
+    /// Privileged: `()`. This partition of a sink is about to move there, from a failing `worker`.
+    InheritFailure { id: u64, worker: Box<WorkerInfo> },
     /// Privileged: `()`
     TestConnection(ObjectType, Box<ObjectSettings>),
     /// To a core: `(Options, String)`, the secrets and position of one of the sender's connectors
@@ -216,6 +218,7 @@ impl Query {
                 | Self::MoveClients { .. }
                 | Self::CheckConfig(_)
                 | Self::ReleaseConfig
+                | Self::InheritFailure { .. }
                 | Self::TestConnection(..)
         )
     }

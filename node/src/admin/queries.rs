@@ -108,6 +108,9 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
         Query::ReconcileWorker { id } => {
             encode(&workers::reconcile_locally(node, ObjectId::new(id)).await)
         }
+        Query::InheritFailure { id, worker } => {
+            encode(&workers::inherit_failure(node, ObjectId::new(id), *worker))
+        }
         Query::ConnectorState {
             id,
             secrets_version,

@@ -12,7 +12,7 @@ use quorate_model::message_log::objects::{Failure, Listing, ObjectOutcomes, Sink
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::attempt::{self, Evaluator};
-use super::health::AttemptId;
+use super::health::{AttemptId, MAX_REQUESTED_PAUSE};
 use super::intake::{Intake, Refill};
 use super::outcomes::Outcomes;
 use super::reader::SinkReader;
@@ -131,6 +131,12 @@ pub(in crate::worker) async fn run(
     };
     if sink.may_deny_by_rejecting() && has_just_moved(reader) {
         driver.scheduler.distrust_rejections();
+    }
+    let status = driver.retrier.status().clone();
+    if status.is_inherited
+        && let State::Failing(since) = status.state
+    {
+        driver.scheduler.continue_outage(now - since);
     }
     let work = async {
         driver.deliver().await;
@@ -489,10 +495,13 @@ impl<'a> Driver<'a> {
     fn on_response(&mut self, id: AttemptId, request: Request, response: Response) {
         let has_delivered = response.has_delivered();
         let random = self.reader.host.random();
-        match self
+        let error = self
             .scheduler
-            .on_response(id, request, response, random, Instant::now())
-        {
+            .on_response(id, request, response, random, Instant::now());
+        if let Some(error) = &error {
+            self.retrier.status().retry_after = error.retry_after.min(MAX_REQUESTED_PAUSE);
+        }
+        match error {
             Some(error) if self.scheduler.is_failing() || error.fault == Fault::Unavailable => {
                 if self.is_refusal(&error) {
                     self.retrier.record_refusal(&error.reason);
@@ -509,8 +518,8 @@ impl<'a> Driver<'a> {
         self.record(settled);
     }
 
-    /// An outage is none, because moves would only repeat requests. Nor is a request for a pause,
-    /// which a new worker would not know of.
+    /// An outage or a request for a pause is none. Those move a sink only much later, and its next
+    /// worker inherits them.
     fn is_refusal(&self, error: &SendError) -> bool {
         let is_rejection = error.fault == Fault::Rejected;
         let may_be_denial = error.is_denial || (is_rejection && self.sink.may_deny_by_rejecting());

@@ -18,7 +18,7 @@ const DOWN_REJECTIONS: usize = 32;
 const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_PROBE_INTERVAL: Duration = Duration::from_millis(300);
 /// Limits how long one response can pause all publishers.
-const MAX_REQUESTED_PAUSE: Duration = Duration::from_secs(60);
+pub(super) const MAX_REQUESTED_PAUSE: Duration = Duration::from_secs(60);
 /// The accepted chance that a target which fails at random makes a message a dead letter.
 const FALSE_VERDICT_RATE: f64 = 1e-9;
 const MAX_FLAKINESS: f64 = 0.9;
@@ -84,6 +84,8 @@ pub(super) struct Health {
     /// False from a relocation until the first success. Otherwise each move of a sink whose target
     /// rejects everything would make new dead letters.
     trusts_rejections: bool,
+    /// The bypasses that previous workers have made in this outage. Zero from the first success.
+    inherited_bypasses: u32,
 }
 
 /// A bypass goes on until it has reached both limits.
@@ -134,11 +136,22 @@ impl Health {
             proven: vec![None; PROVEN_SLOTS],
             offender: None,
             trusts_rejections: true,
+            inherited_bypasses: 0,
         }
     }
 
     pub(super) const fn distrust_rejections(&mut self) {
         self.trusts_rejections = false;
+    }
+
+    /// Takes up an outage that has lasted for `duration`, so that a move blames no more messages
+    /// than staying would.
+    pub(super) fn continue_outage(&mut self, duration: Duration) {
+        self.distrust_rejections();
+        // The delay doubles, so n bypasses take 2^n - 1 times the first.
+        let first_delay = BYPASS_DELAY * self.max_attempts;
+        let delays = duration.as_millis() / first_delay.as_millis();
+        self.inherited_bypasses = (delays + 1).ilog2();
     }
 
     pub(super) const fn is_failing(&self) -> bool {
@@ -177,6 +190,7 @@ impl Health {
 
     pub(super) fn on_success(&mut self, attempt: AttemptId, history: History, publisher: u64) {
         self.trusts_rejections = true;
+        self.inherited_bypasses = 0;
         self.proven[slot(publisher)] = Some(publisher);
         if history.failures > 0 && self.is_offender(publisher) {
             self.offender = None;
@@ -252,7 +266,7 @@ impl Health {
             latest_fault: error.fault,
             next_probe: now + MIN_PROBE_INTERVAL,
             probe_interval: MIN_PROBE_INTERVAL,
-            bypasses: 0,
+            bypasses: self.inherited_bypasses,
             bypass_wait_started: now,
         });
         streak.latest_fault = error.fault;

@@ -223,6 +223,11 @@ impl Scheduler {
         self.health.distrust_rejections();
     }
 
+    /// For a worker whose predecessors have had no success for `duration`.
+    pub(super) fn continue_outage(&mut self, duration: Duration) {
+        self.health.continue_outage(duration);
+    }
+
     pub(super) fn retrying(&self) -> usize {
         self.backing_off.len()
     }

@@ -330,6 +330,16 @@ impl Rig {
         self.host.shard.lock()
     }
 
+    /// The next worker continues an outage of eight minutes.
+    async fn inherit_outage(&self) {
+        *self.status.lock() = Status {
+            state: State::Failing(Instant::now()),
+            is_inherited: true,
+            ..Status::default()
+        };
+        wait(480).await;
+    }
+
     fn set(&self, mood: Mood) {
         self.target.lock().mood = mood;
     }
@@ -880,6 +890,42 @@ async fn relocated_worker_believes_rejections_only_after_a_success() {
     })
     .await;
     assert_eq!(rig.totals(), (20, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn inherited_outage_keeps_its_start_and_blames_no_message() {
+    for fault in [Fault::Ambiguous, Fault::Stalled, Fault::Rejected] {
+        let rig = Rig::new(SINGLE);
+        rig.inherit_outage().await;
+        let inherited = rig.status.lock().state;
+        rig.set(Mood::Broken(fault));
+        rig.publish(20, 60, GOOD);
+        rig.run(async {
+            wait(40).await;
+            assert_eq!(rig.status.lock().state, inherited, "{fault:?}");
+            rig.set(Mood::Healthy);
+            rig.drain_within(30).await;
+        })
+        .await;
+        assert_eq!(rig.totals(), (60, 0), "{fault:?}");
+        assert_eq!(rig.status.lock().state, State::Running, "{fault:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn inherited_outage_continues_the_backoff_of_bypasses() {
+    let rig = Rig::new(SINGLE);
+    rig.inherit_outage().await;
+    rig.publish(1, 2, FAILING);
+    rig.publish(1, 1, GOOD);
+    rig.run(async {
+        // Otherwise, a bypass would be two messages deep after 36 s.
+        wait(380).await;
+        assert_eq!(rig.totals(), (0, 0));
+        rig.drain_within(40).await;
+    })
+    .await;
+    assert_eq!(rig.totals(), (1, 2));
 }
 
 #[tokio::test(start_paused = true)]

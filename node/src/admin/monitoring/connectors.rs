@@ -84,7 +84,11 @@ const SINK_GAUGES: [Metric; 3] = [
 pub(super) fn local_alarms(node: &LocalNode) -> Vec<Alarm> {
     let mut alarms = Vec::new();
     let mut named = BTreeSet::new();
-    for (Object { name, spec, .. }, status) in node.worker_statuses() {
+    // A sink's previous node may stop reporting it before its worker starts here.
+    let arrivals = node.workers.get().map(|workers| workers.arrivals());
+    let mut statuses = arrivals.unwrap_or_default();
+    statuses.extend(node.worker_statuses());
+    for (Object { name, spec, .. }, status) in statuses {
         let is_failing =
             matches!(status.state, State::Failing(since) if since.elapsed() >= ALARM_DELAY);
         let kind = spec.kind();

@@ -6,7 +6,7 @@
 //! - `stream_sinks`: starts and rewinds the sinks that read a stream.
 //! - `bulk`: retries or purges the messages of one publisher, or those with one reason.
 //! - `placement`: moves a sink or source to a node that can reach its server.
-//! - `tour`: decides when one whose requests are refused tries other nodes.
+//! - `tour`: decides when one whose requests fail tries other nodes.
 //! - `workers`: runs this node's sinks and sources, and asks other nodes about theirs.
 //! - `roll_call`: tells a sink's worker which clients are connected.
 //! - `births`: stores the Sparkplug births that a sink's worker has read.

@@ -1,8 +1,8 @@
 //! Moves a connector whose node cannot reach its server to a node that can.
 //!
 //! The metadata leader compares connection tests, and leaves the worker alone unless they differ.
-//! A server that cannot be reached thus moves nothing. If the tests pass and requests are refused,
-//! `tour` decides. No replicant can ask for a connector.
+//! A server that cannot be reached thus moves nothing. If the tests pass and requests fail, `tour`
+//! decides. No replicant can ask for a connector.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::audience::local_tenants;
-use super::tour::{ALTERNATIVES, Condition, Report, Step, Tours};
+use super::tour::{ALTERNATIVES, Cause, Condition, Report, Step, Tours};
 use super::{settings, workers};
 use crate::admin::access::confirm;
 use crate::admin::local_node::LocalNode;
@@ -60,9 +60,14 @@ fn condition(spec: &ObjectSpec, worker: &WorkerInfo) -> Condition {
         .connector()
         .is_some_and(|connector| connector.options.get("client_id").is_some());
     let has_requests = worker.in_flight > 0 || worker.retrying > 0;
+    // It has inherited its state, and must get the time for a request of its own.
+    let is_untried = worker.failures == 0;
     match worker.state {
         _ if waits_for_quorate => Condition::NotWaiting,
+        WorkerState::Failing if is_untried && has_fixed_id => Condition::NotWaiting,
+        WorkerState::Failing if is_untried => Condition::Waiting,
         WorkerState::Failing if worker.is_refused => Condition::Refused,
+        WorkerState::Failing if spec.kind() == ObjectKind::Source => Condition::Degraded,
         WorkerState::Failing => Condition::Failing,
         WorkerState::Starting => Condition::Waiting,
         // If packets are dropped, nothing fails before the connector's timeout.
@@ -95,9 +100,9 @@ pub(crate) async fn run(node: Arc<LocalNode>) {
         for (id, tours) in &mut tours {
             if steps.len() < MAX_CONCURRENT_STEPS
                 && let Some(report) = reports.get(id)
-                && let Some(step) = tours.next_step(report, now)
+                && let Some((step, cause)) = tours.next_step(report, now)
             {
-                steps.spawn(take_step(Arc::clone(&node), *id, report.node, step));
+                steps.spawn(take_step(Arc::clone(&node), *id, report.node, step, cause));
             }
         }
         reports.retain(|_, report| {
@@ -143,7 +148,7 @@ fn update_tours(
         !are_over && !tours.has_expired(now)
     });
     for (id, report) in reports {
-        if report.condition == Condition::Refused {
+        if matches!(report.condition, Condition::Failing | Condition::Refused) {
             tours.entry(*id).or_insert_with(|| Tours::new(report, now));
         }
     }
@@ -188,7 +193,7 @@ async fn poll_workers(node: &LocalNode) -> BTreeMap<ObjectId, Report> {
     reports
 }
 
-async fn take_step(node: Arc<LocalNode>, id: ObjectId, from: NodeId, step: Step) {
+async fn take_step(node: Arc<LocalNode>, id: ObjectId, from: NodeId, step: Step, cause: Cause) {
     let Some((_, object, test)) = load_test(&node, id).await else {
         return;
     };
@@ -197,13 +202,39 @@ async fn take_step(node: Arc<LocalNode>, id: ObjectId, from: NodeId, step: Step)
             if !connects(&node, to, &test).await {
                 return;
             }
-            (to, "its node's requests are refused")
+            match cause {
+                Cause::Refusal => (to, "its node's requests are refused"),
+                Cause::Outage => (to, "all its node's requests fail"),
+            }
         }
         Step::Return(to) => (to, "its requests fail on other nodes too"),
     };
-    if is_unchanged(&node, &object, from) {
-        commit_move(&node, &object, Move { from, to }, reason).await;
+    let planned = Move { from, to };
+    if cause == Cause::Outage && !hand_over_failure(&node, id, planned).await {
+        return;
     }
+    if is_unchanged(&node, &object, from) {
+        commit_move(&node, &object, planned, reason).await;
+    }
+}
+
+/// Returns whether the worker is still failing, and the next node has been told.
+async fn hand_over_failure(node: &LocalNode, id: ObjectId, Move { from, to }: Move) -> bool {
+    let members = &node.members;
+    let statuses = members
+        .ask_once::<Vec<(u64, WorkerInfo)>>(from, &Query::Workers, PROBE_TIMEOUT)
+        .await;
+    let id = id.get();
+    let worker = BTreeMap::from_iter(statuses.unwrap_or_default()).remove(&id);
+    let Some(worker) = worker.filter(|worker| worker.state == WorkerState::Failing) else {
+        return false;
+    };
+    let query = Query::InheritFailure {
+        id,
+        worker: Box::new(worker),
+    };
+    let response = members.ask_once::<()>(to, &query, PROBE_TIMEOUT);
+    response.await.is_ok()
 }
 
 async fn probe(node: Arc<LocalNode>, id: ObjectId, round: u32) -> ObjectId {

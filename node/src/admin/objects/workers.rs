@@ -11,7 +11,7 @@ use quorate_connectors::{
     BirthStore, ClientDirectory, NetworkOpener, State, Status, Unavailable, Workers,
 };
 use quorate_model::ids::{NodeId, ObjectId, TenantId};
-use quorate_model::object::{ConnectorState, Object, Options};
+use quorate_model::object::{ConnectorState, Object, ObjectKind, Options};
 use quorate_model::retained::RetainedOwner;
 use quorate_model::state::view::ClusterView;
 use quorate_model::tenant;
@@ -21,6 +21,7 @@ use quorate_transport::KnownPeer;
 use quorate_wiring::{ConnectorHost, NodeServices, connector_state_for};
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 
 use super::settings;
 use crate::admin::access::try_again;
@@ -157,6 +158,8 @@ pub(super) fn combine(workers: impl Iterator<Item = WorkerInfo>) -> Option<Worke
             concurrency: one.concurrency + other.concurrency,
             retrying: one.retrying + other.retrying,
             is_refused: one.is_refused || other.is_refused,
+            failing_ms: one.failing_ms.max(other.failing_ms),
+            retry_after_ms: one.retry_after_ms.max(other.retry_after_ms),
         }
     })
 }
@@ -205,6 +208,10 @@ fn worker_info(node: &LocalNode, status: Status) -> WorkerInfo {
     let (failed_at, last_error) = status.last_error.unzip();
     let now = node.cluster.clock().now();
     let failed_at = failed_at.map(|at| now.minus_millis(at.elapsed().as_millis() as u64));
+    let (failing_ms, retry_after) = match status.state {
+        State::Failing(since) => (Some(since.elapsed().as_millis() as u64), status.retry_after),
+        State::Starting | State::Running | State::Paused => (None, Duration::ZERO),
+    };
     WorkerInfo {
         state: match status.state {
             State::Starting => WorkerState::Starting,
@@ -222,7 +229,32 @@ fn worker_info(node: &LocalNode, status: Status) -> WorkerInfo {
         concurrency: status.concurrency,
         retrying: status.retrying,
         is_refused: status.is_refused && matches!(status.state, State::Failing(_)),
+        failing_ms,
+        retry_after_ms: retry_after.as_millis() as u64,
     }
+}
+
+/// Serves `Query::InheritFailure`.
+pub(in crate::admin) fn inherit_failure(
+    node: &LocalNode,
+    id: ObjectId,
+    previous: WorkerInfo,
+) -> Result<(), Problem> {
+    let object = node.view(|view| Some(view.catalog().partition(id)?.object.clone()))?;
+    let Some(sink) = object.filter(|object| object.spec.kind() == ObjectKind::Sink) else {
+        return Ok(());
+    };
+    let now = Instant::now();
+    let failing_for = Duration::from_millis(previous.failing_ms.unwrap_or_default());
+    let status = Status {
+        state: State::Failing(now.checked_sub(failing_for).unwrap_or(now)),
+        last_error: previous.last_error.map(|error| (now, error)),
+        retry_after: Duration::from_millis(previous.retry_after_ms),
+        is_inherited: true,
+        ..Status::default()
+    };
+    local_workers(node)?.inherit(sink, status);
+    Ok(())
 }
 
 /// Waits briefly until a visible change of a connector is in effect. A new source has then subscribed,
