@@ -81,11 +81,20 @@ pub(super) struct Health {
     proven: Vec<Option<u64>>,
     /// The publisher of the latest dead letter, until a retry of one of its messages succeeds.
     offender: Option<u64>,
-    /// False from a relocation until the first success. Otherwise each move of a sink whose target
-    /// rejects everything would make new dead letters.
-    trusts_rejections: bool,
+    rejections: Trust,
     /// The bypasses that previous workers have made in this outage. Zero from the first success.
     inherited_bypasses: u32,
+}
+
+/// Whether one rejection suffices to blame a message. If it did after a relocation, each move of a
+/// sink whose target rejects everything would make new dead letters.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Trust {
+    Full,
+    /// The sink may have moved because of rejections.
+    AfterSuccess,
+    /// It has inherited an outage. Any other response shows that this is not one of rejections.
+    AfterOtherResponse,
 }
 
 /// A bypass goes on until it has reached both limits.
@@ -135,19 +144,21 @@ impl Health {
             flakiness: 0.0,
             proven: vec![None; PROVEN_SLOTS],
             offender: None,
-            trusts_rejections: true,
+            rejections: Trust::Full,
             inherited_bypasses: 0,
         }
     }
 
     pub(super) const fn distrust_rejections(&mut self) {
-        self.trusts_rejections = false;
+        self.rejections = Trust::AfterSuccess;
     }
 
     /// Takes up an outage that has lasted for `duration`, so that a move blames no more messages
     /// than staying would.
     pub(super) fn continue_outage(&mut self, duration: Duration) {
-        self.distrust_rejections();
+        if self.rejections == Trust::Full {
+            self.rejections = Trust::AfterOtherResponse;
+        }
         // The delay doubles, so n bypasses take 2^n - 1 times the first.
         let first_delay = BYPASS_DELAY * self.max_attempts;
         let delays = duration.as_millis() / first_delay.as_millis();
@@ -189,7 +200,7 @@ impl Health {
     }
 
     pub(super) fn on_success(&mut self, attempt: AttemptId, history: History, publisher: u64) {
-        self.trusts_rejections = true;
+        self.rejections = Trust::Full;
         self.inherited_bypasses = 0;
         self.proven[slot(publisher)] = Some(publisher);
         if history.failures > 0 && self.is_offender(publisher) {
@@ -255,8 +266,15 @@ impl Health {
         now: Instant,
     ) {
         self.proven[slot(publisher)].take_if(|proven| *proven == publisher);
+        if self.rejections == Trust::AfterOtherResponse && error.fault != Fault::Rejected {
+            self.rejections = Trust::Full;
+        }
         if first <= self.newest_success {
             return;
+        }
+        // The previous workers have made no bypass in such an outage.
+        if forbids_bypass(error.fault) {
+            self.inherited_bypasses = 0;
         }
         let streak = self.streak.get_or_insert_with(|| Streak {
             started: now,
@@ -283,10 +301,7 @@ impl Health {
     /// letter.
     pub(super) fn delay_bypass(&mut self, fault: Fault, now: Instant) {
         if let Some(streak) = &mut self.streak
-            && matches!(
-                fault,
-                Fault::Stalled | Fault::Overloaded | Fault::Unavailable
-            )
+            && forbids_bypass(fault)
         {
             streak.bypass_wait_started = now;
         }
@@ -319,9 +334,10 @@ impl Health {
     /// Whether a message that has failed by itself is to become a dead letter.
     pub(super) fn blames_message(&self, history: History, error: &SendError) -> bool {
         let needed = self.needed_strikes();
+        let is_trusted = self.rejections == Trust::Full && !self.is_down();
         match error.fault {
             Fault::Invalid => true,
-            Fault::Rejected => history.strikes > 0 || (self.trusts_rejections && !self.is_down()),
+            Fault::Rejected => history.strikes > 0 || is_trusted,
             _ if !error.retry_after.is_zero() => false,
             Fault::Ambiguous | Fault::Stalled => history.strikes >= needed,
             Fault::Overloaded => history.strikes >= OVERLOAD_PATIENCE * needed,
@@ -397,6 +413,13 @@ impl Health {
             streak.bypass_wait_started = now;
         }
     }
+}
+
+const fn forbids_bypass(fault: Fault) -> bool {
+    matches!(
+        fault,
+        Fault::Stalled | Fault::Overloaded | Fault::Unavailable
+    )
 }
 
 const fn slot(publisher: u64) -> usize {

@@ -913,6 +913,24 @@ async fn inherited_outage_keeps_its_start_and_blames_no_message() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn bad_message_does_not_prolong_an_inherited_outage_of_a_lone_gateway() {
+    for (fault, bad) in [(Fault::Ambiguous, REJECTED), (Fault::Stalled, FAILING)] {
+        let rig = Rig::new(SINGLE);
+        rig.inherit_outage().await;
+        rig.set(Mood::Broken(fault));
+        rig.publish(1, 1, bad);
+        rig.publish(1, 5, GOOD);
+        rig.run(async {
+            wait(40).await;
+            rig.set(Mood::Healthy);
+            rig.drain_within(120).await;
+        })
+        .await;
+        assert_eq!(rig.totals(), (5, 1), "{fault:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn inherited_outage_continues_the_backoff_of_bypasses() {
     let rig = Rig::new(SINGLE);
     rig.inherit_outage().await;

@@ -1,6 +1,7 @@
 """A worker moves if only its node cannot reach the target."""
 
 import socket
+import threading
 
 import pytest
 
@@ -11,6 +12,8 @@ from quorate_e2e.servers import Webhook
 
 URL = "http://target.invalid/"
 TIMEOUT = 90
+# How long a sink fails before it tries other nodes, unless it is refused.
+OUTAGE_SECONDS = 480
 
 
 @pytest.fixture
@@ -108,5 +111,33 @@ def test_worker_leaves_a_node_whose_requests_are_refused(rig, proxies):
     # It first fails for a minute.
     sink.wait_drained(60 + TIMEOUT)
     [(node, proxy)] = proxies.items()
+    assert sink.assigned_node() is node
+    assert delivered(proxy) == numbered(10)
+
+
+def test_worker_takes_its_apparent_outage_to_the_next_node(rig, proxies, cleanup):
+    """Both nodes pass the connection test, which sends no POST."""
+
+    def respond_once_checked(request):
+        if request.method == "POST":
+            checked.wait()
+        return 200, {}
+
+    checked = threading.Event()
+    cleanup.callback(checked.set)
+    sink = create(rig)
+    sink.wait_for_worker(state="running")
+    broken = proxies.pop(sink.assigned_node())
+    broken.respond = lambda request: (502 if request.method == "POST" else 200, {})
+    [(node, proxy)] = proxies.items()
+    proxy.respond = respond_once_checked
+    rig.publish(*numbered(10))
+
+    sink.wait_until("tries the other node", lambda: delivered(proxy), OUTAGE_SECONDS + TIMEOUT)
+    assert sink.worker()["failing_ms"] >= 1000 * OUTAGE_SECONDS
+    assert "connector_failing" in execute(sink.node, "cluster", "alarms", json=True).stdout
+    checked.set()
+    sink.wait_drained(TIMEOUT)
+    assert sink.wait_for_worker(state="running")["rejected"] == 0
     assert sink.assigned_node() is node
     assert delivered(proxy) == numbered(10)
