@@ -174,6 +174,54 @@ def test_messages_wait_for_a_missing_table_or_privilege(rig, postgres, fault, re
     rig.assert_dead_letters(sink)
 
 
+@pytest.mark.parametrize(
+    ("fault", "repair", "column"),
+    [
+        ("RENAME qos TO level", "RENAME level TO qos", "level"),
+        # The sink's statement stays valid, so only its rows fail.
+        ("ADD site text NOT NULL", "ALTER site SET DEFAULT 'a'", "site"),
+    ],
+    ids=["renamed", "added"],
+)
+def test_messages_wait_for_a_mandatory_column_that_is_not_filled(
+    rig, postgres, fault, repair, column
+):
+    sink = rig.sink(postgres.url, table=rig.name)
+    rig.deliver(sink, "first")
+    postgres.query(f"TRUNCATE {rig.name}; ALTER TABLE {rig.name} {fault}")
+    rig.publish(*numbered(5))
+    sink.wait_until("names the column", lambda: f"`{column}`" in str(sink.worker()))
+    postgres.query(f"ALTER TABLE {rig.name} {repair}")
+    sink.wait_drained()
+    assert len(read_rows(rig, postgres)) == 5
+    rig.assert_dead_letters(sink)
+
+
+def test_mandatory_column_that_is_not_filled_is_refused(rig, postgres):
+    postgres.query(f"CREATE TABLE {rig.name} (id text, payload text, site text NOT NULL)")
+    rig.assert_refused("`site`", postgres.url, table=rig.name)
+
+
+@pytest.mark.parametrize(
+    "setup",
+    [
+        "CREATE TABLE {0} (id text, payload text, n int GENERATED ALWAYS AS IDENTITY)",
+        "CREATE DOMAIN {0}_n int DEFAULT 1; "
+        "CREATE TABLE {0} (id text, payload text, n {0}_n NOT NULL)",
+        "CREATE TABLE {0} (id text, payload text, n int NOT NULL) PARTITION BY LIST (id); "
+        "CREATE TABLE {0}_all PARTITION OF {0} DEFAULT; "
+        "CREATE FUNCTION {0}_fill() RETURNS trigger LANGUAGE plpgsql "
+        "AS 'BEGIN NEW.n := 1; RETURN NEW; END'; "
+        "CREATE TRIGGER fill BEFORE INSERT ON {0}_all FOR EACH ROW EXECUTE FUNCTION {0}_fill()",
+    ],
+    ids=["identity", "domain", "trigger"],
+)
+def test_server_may_fill_a_mandatory_column(rig, postgres, setup):
+    postgres.query(setup.format(rig.name))
+    rig.deliver(rig.sink(postgres.url, table=rig.name), "reading")
+    assert read_rows(rig, postgres, "payload, n") == [["reading", "1"]]
+
+
 def test_connection_limit_rejects_no_row(rig, postgres):
     postgres.query(f"CREATE TABLE {rig.name} (payload text, s text DEFAULT pg_sleep(0.2)::text)")
     url = limited_user(rig, postgres, "CONNECTION LIMIT 2")
