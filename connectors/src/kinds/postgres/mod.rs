@@ -202,7 +202,16 @@ impl Table<'_> {
             return Ok(());
         }
         sort_by_key(&mut rows, &plan.conflict);
-        let inserted = self.insert(connection, &plan, &rows).await;
+        let mut inserted = self.insert(connection, &plan, &rows).await;
+        let is_all_rejected = match &inserted {
+            Ok(rejections) => rejections.len() == rows.len(),
+            Err(error) => error.fault == Fault::Rejected,
+        };
+        // The table may have got a mandatory column since the plan was made. Nothing is stored, so
+        // the whole request can wait.
+        if is_all_rejected && let Err(error) = self.prepare(connection).await {
+            inserted = Err(error);
+        }
         let mut rejections = inserted.inspect_err(|error| {
             if error.fault != Fault::Rejected {
                 *self.plan.lock() = None;

@@ -74,7 +74,8 @@ const METRICS: Layout = Layout {
 };
 
 /// Returns a [`Description`] as JSON. A type has no length, because a cast would truncate a value
-/// where an assignment rejects it.
+/// where an assignment rejects it. No column counts as mandatory if a rewrite rule or a `BEFORE
+/// INSERT` row trigger (`tgtype` 7), also of a partition, could fill it. TimescaleDB's fills none.
 pub(super) const DESCRIBE: &str = "SELECT json_build_object(
     'table', (SELECT string_agg(quote_ident(part), '.') FROM unnest(parse_ident($1)) part),
     'exists', to_regclass($1) IS NOT NULL,
@@ -83,6 +84,17 @@ pub(super) const DESCRIBE: &str = "SELECT json_build_object(
         SELECT json_build_array(attname, quote_ident(attname), format_type(atttypid, -1))
         FROM pg_attribute WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped
         AND attgenerated = '' ORDER BY attnum),
+    'mandatory_columns', ARRAY(
+        SELECT attname FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
+        JOIN pg_class ON pg_class.oid = attrelid
+        WHERE attrelid = to_regclass($1) AND attnum > 0 AND (attnotnull OR typnotnull)
+        AND NOT atthasdef AND attidentity = '' AND typdefault IS NULL
+        AND relkind IN ('r', 'p') AND NOT relhasrules AND NOT EXISTS (
+            WITH RECURSIVE tree (member) AS (SELECT to_regclass($1)::oid
+                UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = member)
+            SELECT FROM pg_trigger JOIN tree ON tgrelid = member
+            WHERE tgtype & 7 = 7 AND tgenabled <> 'D' AND tgname <> 'ts_insert_blocker')
+        ORDER BY attnum),
     'unique_keys', ARRAY(
         SELECT json_agg(quote_ident(attname)) FROM pg_index JOIN pg_attribute
         ON attrelid = indrelid AND attnum = ANY((indkey::int2[])[0:indnkeyatts - 1])
@@ -105,6 +117,8 @@ pub(super) struct Description {
     has_row_security: bool,
     /// The name, the quoted name and the type.
     columns: Vec<(String, String, String)>,
+    /// Every row that omits one of these is rejected.
+    mandatory_columns: Vec<String>,
     unique_keys: Vec<Vec<String>>,
 }
 
@@ -217,6 +231,14 @@ impl<'a> TableSpec<'a> {
         }
         let columns = self.map_columns(description);
         self.check_columns(table, &columns)?;
+        for name in &description.mandatory_columns {
+            if !columns.iter().any(|column| column.name == *name) {
+                return Err(format!(
+                    "column `{name}` of {table} is NOT NULL, but the sink does not fill it; give \
+                     it a default, or name it with AS in the rule"
+                ));
+            }
+        }
         let conflict = self.conflict(description, &columns)?;
         let parameters = list(&columns, |number, _| format!("${number}"));
         let slices = list(&columns, |number, _| {
@@ -462,6 +484,7 @@ mod tests {
             exists: true,
             has_row_security: false,
             columns: names.map(column).to_vec(),
+            mandatory_columns: Vec::new(),
             unique_keys: Vec::new(),
         };
         let insert = |spec: &ConnectorSpec| {
