@@ -72,6 +72,8 @@ struct Target {
     next_faults: VecDeque<Fault>,
     /// Its reports of overload start no pace, for comparison with those that can.
     forbids_pacing: bool,
+    /// The pause that it asks for with each failure.
+    retry_after: Duration,
     accepted: BTreeMap<Offset, u64>,
     /// The number of accepted outputs.
     outputs: usize,
@@ -230,6 +232,7 @@ impl Sink for Rig {
             if let Some(fault) = fault {
                 return Err(SendError {
                     needs_pacing: fault == Fault::Overloaded && !target.forbids_pacing,
+                    retry_after: target.retry_after,
                     ..SendError::new(fault, "no")
                 });
             }
@@ -1102,6 +1105,71 @@ async fn removed_messages_are_neither_sent_nor_retried() {
         .await;
         assert!(rig.target.lock().requests <= 5);
         assert_eq!(rig.status.lock().state, State::Running);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn message_that_is_removed_in_flight_is_not_sent_again() {
+    for publishers in [1, 2] {
+        let rig = Rig::new(BATCHED);
+        // The worker audits only what it has held since its previous audit.
+        rig.target.lock().next_faults = [Fault::Unavailable; 4].into();
+        rig.target.lock().next_faults.push_back(Fault::Stalled);
+        rig.publish(publishers, 50, GOOD);
+        rig.run(async {
+            while !rig.target.lock().next_faults.is_empty() {
+                sleep(LATENCY).await;
+            }
+            rig.shard().held.retain(|_, (publisher, _)| *publisher != 0);
+            wait(10).await;
+        })
+        .await;
+        assert_eq!(rig.totals(), (50 - 50 / publishers as usize, 0));
+    }
+}
+
+/// Two users can have the same client ID, and a purge takes the messages of only one.
+#[tokio::test(start_paused = true)]
+async fn removed_messages_behind_another_senders_are_not_sent() {
+    let rig = Rig::new(SINGLE);
+    rig.set(Mood::Broken(Fault::Unavailable));
+    rig.publish(1, 5, GOOD);
+    rig.run(async {
+        wait(1).await;
+        let purged = rig.publish_remotely(0);
+        wait(1).await;
+        rig.shard().held.remove(&purged);
+        wait(3).await;
+        rig.set(Mood::Healthy);
+        rig.drain_within(60).await;
+        wait(1).await;
+    })
+    .await;
+    assert_eq!(rig.totals(), (5, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sink_that_drops_messages_keeps_its_backoff_and_the_requested_pause() {
+    const PUBLISHERS: u64 = 4;
+    for setup in [SINGLE, BATCHED] {
+        for (retry_after, max_requests) in [(60, PUBLISHERS), (0, 15 * PUBLISHERS)] {
+            let rig = Rig::new(setup);
+            rig.set(Mood::Broken(Fault::Overloaded));
+            rig.target.lock().retry_after = Duration::from_secs(retry_after);
+            rig.run(async {
+                for _ in 0..50 {
+                    rig.shard().held.clear();
+                    rig.publish(PUBLISHERS, 2 * PUBLISHERS, GOOD);
+                    wait(1).await;
+                }
+                let requests = rig.target.lock().requests;
+                assert!(requests <= max_requests, "{requests}");
+                rig.set(Mood::Healthy);
+                rig.drain_within(90).await;
+            })
+            .await;
+            assert_eq!(rig.totals().1, 0);
+        }
     }
 }
 
