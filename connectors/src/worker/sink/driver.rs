@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::attempt::{self, Evaluator};
 use super::health::{AttemptId, MAX_REQUESTED_PAUSE};
 use super::intake::{Intake, Refill};
-use super::outcomes::Outcomes;
+use super::outcomes::{Outcomes, publisher};
 use super::reader::SinkReader;
 use super::scheduler::{Next, Request, Response, Scheduler};
 use super::window::Loaded;
@@ -334,10 +334,16 @@ impl<'a> Driver<'a> {
     }
 
     fn start_audit(&mut self, audit: Audit) {
-        let mut offsets = self.scheduler.idle_offsets(match audit {
-            Audit::Oldest => 1,
-            Audit::All => usize::MAX,
-        });
+        let mut offsets = self.scheduler.offsets_in_flight();
+        // A lane can have several publishers or users, and its retries are out of order.
+        let mut origins = BTreeSet::new();
+        for message in self.scheduler.idle_messages() {
+            let publisher = publisher(&message.stored());
+            let origin = (publisher, message.sender, message.holds_cursor());
+            if audit == Audit::All || origins.insert(origin) {
+                offsets.push(message.offset);
+            }
+        }
         offsets.retain(|offset| *offset < self.audited_to);
         if !offsets.is_empty() {
             let search = self.reader.find_removed(offsets);
@@ -441,7 +447,7 @@ impl<'a> Driver<'a> {
             Output::Committed(checkpoint) => self.intake.on_committed(&checkpoint),
             Output::Removed(_, offsets) if offsets.is_empty() => {}
             Output::Removed(audit, offsets) => {
-                self.scheduler.remove(&offsets);
+                self.scheduler.remove(&offsets, Instant::now());
                 self.intake.on_removed(&offsets);
                 if audit == Audit::Oldest {
                     self.start_audit(Audit::All);

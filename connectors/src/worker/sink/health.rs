@@ -59,6 +59,8 @@ pub(super) struct History {
     /// That of the latest attempt.
     fault: Option<Fault>,
     pub(super) failures: u32,
+    /// The failures of removed messages that it follows. They only lengthen its backoff.
+    earlier_failures: u32,
     /// `strikes <= failures`.
     pub(super) strikes: u32,
     /// The failures before which only other partitions may have succeeded.
@@ -131,6 +133,18 @@ impl History {
             first: Some(first),
             ..Self::default()
         }
+    }
+
+    /// That of a request which follows removed messages. It takes their backoff, but no blame.
+    pub(super) fn of_successor(self) -> Self {
+        Self {
+            earlier_failures: self.backoff_steps(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) const fn backoff_steps(self) -> u32 {
+        self.earlier_failures.saturating_add(self.failures)
     }
 }
 

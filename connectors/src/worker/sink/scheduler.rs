@@ -28,6 +28,9 @@ const PACED_REQUESTS_PER_SECOND: usize = 4;
 const RATE_SLACK: Duration = Duration::from_millis(5);
 /// A target that has been down for this long is given a low concurrency again.
 const RESTART_AFTER: Duration = Duration::from_secs(2);
+/// A lane whose failed messages are removed rests only while fewer do. It may be empty, and empty
+/// lanes must not fill the window.
+const MAX_RESTING_LANES: usize = 256;
 
 /// Messages that are sent together. It has the claims on their lanes.
 pub(super) struct Request {
@@ -42,6 +45,16 @@ struct Bypass {
     /// At least one, each with its error.
     passed: Vec<(Loaded, SendError)>,
     limits: BypassLimits,
+}
+
+/// What the scheduler keeps of a request in flight.
+#[derive(Default)]
+struct Flight {
+    /// That of its first message.
+    sender: SenderKey,
+    /// Its messages, including those that it passes, are in one of these two.
+    held: Vec<Offset>,
+    removed: BTreeSet<Offset>,
 }
 
 /// What has become of an attempt.
@@ -75,8 +88,7 @@ pub(super) struct Scheduler {
     pub(super) window: Window,
     health: Health,
     concurrency: Concurrency,
-    /// The sender of the first message of each request in flight.
-    senders: BTreeMap<AttemptId, SenderKey>,
+    flights: BTreeMap<AttemptId, Flight>,
     pacer: Pacer,
     /// For the backlog that was refused last. Several displace each other, and are left to `pacer`.
     lane_pacer: Option<LanePacer>,
@@ -123,6 +135,12 @@ impl Request {
 
     fn lanes(&self) -> impl Iterator<Item = &[Loaded]> {
         self.messages.chunk_by(|one, next| one.lane == next.lane)
+    }
+
+    fn offsets(&self) -> Vec<Offset> {
+        let passed = self.bypass.iter().flat_map(|bypass| &bypass.passed);
+        let messages = passed.map(|(message, _)| message).chain(&self.messages);
+        messages.map(|message| message.offset).collect()
     }
 
     fn only_lane(&self) -> Option<LaneKey> {
@@ -191,7 +209,7 @@ impl Scheduler {
             window: Window::default(),
             health: Health::new(settings.max_attempts()?),
             concurrency: Concurrency::new(),
-            senders: BTreeMap::new(),
+            flights: BTreeMap::new(),
             pacer: Pacer::new(),
             lane_pacer: None,
             backing_off: BTreeMap::new(),
@@ -376,7 +394,8 @@ impl Scheduler {
     /// Gives the next turn to a lane that is unlikely to hang like the requests in flight. Returns
     /// whether there is one.
     fn prefer_bystander(&mut self) -> bool {
-        let suspects: BTreeSet<SenderKey> = self.senders.values().copied().collect();
+        let suspects: BTreeSet<SenderKey> =
+            self.flights.values().map(|flight| flight.sender).collect();
         self.window
             .prefer(|lane, sender| self.health.is_proven(lane) || !suspects.contains(&sender))
     }
@@ -416,9 +435,10 @@ impl Scheduler {
         let messages = self.window.take(limits);
         let history = match self.window.pace(messages[0].lane) {
             Pace::Bisecting { since, .. } => History::of_part(since),
-            // A limit or an operator may have removed the message that had failed.
             Pace::Resuming { offset, history } if offset == messages[0].offset => history,
-            Pace::Full | Pace::Probation(_) | Pace::Resuming { .. } => History::default(),
+            // A limit or an operator has removed the message that had failed.
+            Pace::Resuming { history, .. } => history.of_successor(),
+            Pace::Full | Pace::Probation(_) => History::default(),
         };
         self.turn = Turn::Repeated;
         Request::new(messages, history)
@@ -433,7 +453,12 @@ impl Scheduler {
             self.next_send = now;
         }
         let attempt = self.concurrency.start(now);
-        self.senders.insert(attempt, request.messages[0].sender);
+        let flight = Flight {
+            sender: request.messages[0].sender,
+            held: request.offsets(),
+            removed: BTreeSet::new(),
+        };
+        self.flights.insert(attempt, flight);
         let interval = self.pacer.start(attempt, now);
         self.next_send += interval.max(self.time_at_max_rate(request.messages.len()));
         if let Some(pacer) = &mut self.lane_pacer
@@ -460,7 +485,7 @@ impl Scheduler {
     ) -> Option<SendError> {
         self.concurrency
             .finish(attempt, response.load(request.history), now);
-        self.senders.remove(&attempt);
+        let removed = self.flights.remove(&attempt).unwrap_or_default().removed;
         if let Some(admission) = response.admission() {
             self.pacer.finish(attempt, admission, now);
             if let Some(lane) = request.only_lane()
@@ -477,7 +502,7 @@ impl Scheduler {
         self.next_send += self.time_at_max_rate(response.extra_outputs);
         if let Some(bypass) = request.bypass.take() {
             if !response.has_delivered() {
-                return self.on_bypass_failed(attempt, request, bypass, &response, now);
+                return self.on_bypass_failed(attempt, request, bypass, &response, &removed, now);
             }
             for (message, error) in bypass.passed {
                 self.health.on_dead_letter(message.lane);
@@ -499,7 +524,7 @@ impl Scheduler {
         let Some(error) = response.error else {
             panic!("{attempt:?} has left messages unsettled without an error");
         };
-        self.on_failure(attempt, request, error, random, now)
+        self.on_failure(attempt, request, error, &removed, random, now)
     }
 
     /// Takes the response to a request of only this lane, and returns until when that must rest.
@@ -637,6 +662,7 @@ impl Scheduler {
         attempt: AttemptId,
         mut request: Request,
         error: SendError,
+        removed: &BTreeSet<Offset>,
         random: u64,
         now: Instant,
     ) -> Option<SendError> {
@@ -645,6 +671,7 @@ impl Scheduler {
             .health
             .record_failure(attempt, error.fault, &mut request.history);
         let history = request.history;
+        let allowed = now + error.retry_after;
         let is_single = request.messages.len() == 1;
         let may_be_one_message = match error.fault {
             Fault::Rejected | Fault::Invalid | Fault::Ambiguous | Fault::Stalled => true,
@@ -657,7 +684,9 @@ impl Scheduler {
                 self.max_messages = MIN_SHRUNK_MESSAGES.max(size - size / 4);
             }
             self.health.delay_bypass(error.fault, now);
-            self.split(request, first);
+            if let Some(request) = self.prune(request, removed, allowed, allowed) {
+                self.split(request, first);
+            }
             return (!error.fault.blames_messages() || self.health.is_down()).then_some(error);
         }
         self.doubt(first, &request.messages[0], &error, now);
@@ -672,7 +701,8 @@ impl Scheduler {
             self.window.release(lane, Pace::Probation(1));
             return None;
         }
-        if let Some(limits) = self.health.due_bypass(lane, &error, now)
+        if removed.is_empty()
+            && let Some(limits) = self.health.due_bypass(lane, &error, now)
             && let Some(next) = self.window.take_next(lane)
         {
             self.health.on_bypass(now);
@@ -680,10 +710,10 @@ impl Scheduler {
             self.pass(request, Bypass { passed, limits }, error.clone(), next);
             return Some(error);
         }
-        let allowed = now + error.retry_after;
-        let due = now + self.pause(&request, &error, random);
-        self.backing_off
-            .insert((due.max(allowed), attempt), (request, allowed));
+        let due = allowed.max(now + self.pause(&request, &error, random));
+        if let Some(request) = self.prune(request, removed, due, allowed) {
+            self.backing_off.insert((due, attempt), (request, allowed));
+        }
         Some(error)
     }
 
@@ -691,7 +721,7 @@ impl Scheduler {
     fn pause(&self, request: &Request, error: &SendError, random: u64) -> Duration {
         let history = request.history;
         if error.fault != Fault::Ambiguous || history.strikes == 0 || self.is_failing() {
-            return backoff(history.failures, self.max_backoff, random);
+            return backoff(history.backoff_steps(), self.max_backoff, random);
         }
         let is_congested = self.window.is_full() && self.window.demand() == Demand::Starved;
         let lane = request.messages[0].lane;
@@ -738,10 +768,12 @@ impl Scheduler {
         mut request: Request,
         bypass: Bypass,
         response: &Response,
+        removed: &BTreeSet<Offset>,
         now: Instant,
     ) -> Option<SendError> {
         let error = response.error.clone().or_else(|| response.rejection());
         if let Some(error) = &error
+            && removed.is_empty()
             && (error.fault.blames_messages() || error.fault == Fault::Ambiguous)
             && error.retry_after.is_zero()
             && (bypass.passed.len() < bypass.limits.messages || now < bypass.limits.until)
@@ -763,44 +795,99 @@ impl Scheduler {
             .map(|(message, _)| message)
             .collect();
         self.window.put_back(request.messages.split_off(1));
-        let due = now + backoff(request.history.failures, self.max_backoff, 0);
+        let due = now + backoff(request.history.backoff_steps(), self.max_backoff, 0);
         let allowed = now
             + error
                 .as_ref()
                 .map_or(Duration::ZERO, |error| error.retry_after);
         self.backing_off
             .insert((due.max(allowed), attempt), (request, allowed));
+        if !removed.is_empty() {
+            self.remove(removed, now);
+        }
         error
     }
 
-    /// The messages that are not in flight: at most `per_lane` of those that wait in each lane, and
-    /// as many of those in its request.
-    pub(super) fn idle_offsets(&self, per_lane: usize) -> Vec<Offset> {
-        let retries = self.backing_off.values().map(|(request, _)| request);
-        let lanes = retries.chain(&self.parts).flat_map(Request::lanes);
-        let claimed = lanes.flat_map(|lane| lane.iter().take(per_lane));
-        let messages = claimed.chain(self.window.waiting(per_lane));
-        messages.map(|message| message.offset).collect()
+    /// Without those that are known to be removed.
+    pub(super) fn offsets_in_flight(&self) -> Vec<Offset> {
+        let offsets = self.flights.values().flat_map(|flight| &flight.held);
+        offsets.copied().collect()
     }
 
-    /// Forgets these messages, unless they are in flight.
-    pub(super) fn remove(&mut self, offsets: &BTreeSet<Offset>) {
-        let mut dissolve_if_affected = |request: &mut Request| {
-            let is_removed = |message: &Loaded| offsets.contains(&message.offset);
-            if !request.messages.iter().any(is_removed) {
-                return false;
-            }
-            let lanes: Vec<LaneKey> = request.lanes().map(|lane| lane[0].lane).collect();
-            self.window.put_back(std::mem::take(&mut request.messages));
-            for lane in lanes {
-                self.window.release(lane, Pace::Full);
-            }
-            true
-        };
-        self.backing_off
-            .retain(|_, (request, _)| !dissolve_if_affected(request));
-        self.parts
-            .retain_mut(|request| !dissolve_if_affected(request));
+    /// The messages that are not in flight, each lane's in order.
+    pub(super) fn idle_messages(&self) -> impl Iterator<Item = &Loaded> {
+        let retries = self.backing_off.values().map(|(request, _)| request);
+        let requests = retries.chain(&self.parts);
+        let claimed = requests.flat_map(|request| &request.messages);
+        claimed.chain(self.window.waiting())
+    }
+
+    /// Forgets these messages. Those in flight are forgotten when their attempt ends.
+    pub(super) fn remove(&mut self, offsets: &BTreeSet<Offset>, now: Instant) {
         self.window.remove(offsets);
+        for flight in self.flights.values_mut() {
+            let removed = flight
+                .held
+                .extract_if(.., |offset| offsets.contains(offset));
+            flight.removed.extend(removed);
+        }
+        for ((due, latest), (request, allowed)) in std::mem::take(&mut self.backing_off) {
+            if let Some(request) = self.prune(request, offsets, due, allowed) {
+                self.backing_off.insert((due, latest), (request, allowed));
+            }
+        }
+        for request in std::mem::take(&mut self.parts) {
+            if let Some(request) = self.prune(request, offsets, now, now) {
+                self.parts.push(request);
+            }
+        }
+    }
+
+    /// Takes the `removed` messages out of a failed request, and returns it unless that empties it.
+    ///
+    /// A lane that leaves the request rests until the target has `allowed` another. While all
+    /// requests fail, it also waits until the retry was `due`, unless probes limit the rate.
+    fn prune(
+        &mut self,
+        mut request: Request,
+        removed: &BTreeSet<Offset>,
+        due: Instant,
+        allowed: Instant,
+    ) -> Option<Request> {
+        let is_removed = |message: &Loaded| removed.contains(&message.offset);
+        if !request.messages.iter().any(is_removed) {
+            return Some(request);
+        }
+        let history = request.history;
+        let offset = request.messages[0].offset;
+        let emptied = request.lanes().filter(|lane| lane.iter().all(is_removed));
+        let emptied: Vec<LaneKey> = emptied.map(|lane| lane[0].lane).collect();
+        for message in request
+            .messages
+            .extract_if(.., |message| is_removed(message))
+        {
+            self.window.forget(&message);
+        }
+        let keeps_backoff = self.health.is_failing() && !self.health.is_down();
+        let until = if keeps_backoff { due } else { allowed };
+        let mut pace = Pace::Full;
+        if keeps_backoff && request.messages.is_empty() {
+            pace = Pace::Resuming { offset, history };
+        }
+        for lane in emptied {
+            // Only one lane continues the backoff, so that the others can still share requests.
+            let pace = std::mem::take(&mut pace);
+            if self.resting.len() < MAX_RESTING_LANES {
+                self.resting.insert((until, lane), pace);
+            } else {
+                self.window.release(lane, pace);
+            }
+        }
+        if request.messages.len() == 1 {
+            // A verdict must rest on the message's own failures.
+            request.history = history.of_successor();
+            request.history.first = history.first;
+        }
+        (!request.messages.is_empty()).then_some(request)
     }
 }

@@ -70,7 +70,7 @@ pub(super) enum Pace {
     Bisecting { suspects: usize, since: AttemptId },
     /// This many, after a dead letter.
     Probation(usize),
-    /// The first. The one at `offset` had this `history` when the lane was parked.
+    /// The first. The one at `offset` had this `history` when it was parked or removed.
     Resuming { offset: Offset, history: History },
 }
 
@@ -378,10 +378,8 @@ impl Window {
         }
     }
 
-    /// The waiting messages, at most `per_lane` of each lane.
-    pub(super) fn waiting(&self, per_lane: usize) -> impl Iterator<Item = &Loaded> {
-        let lanes = self.lanes.values();
-        lanes.flat_map(move |lane| lane.waiting.iter().take(per_lane))
+    pub(super) fn waiting(&self) -> impl Iterator<Item = &Loaded> {
+        self.lanes.values().flat_map(|lane| &lane.waiting)
     }
 
     /// Forgets the waiting messages at these offsets.
