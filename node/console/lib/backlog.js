@@ -181,8 +181,12 @@ function bulkActions(path, total) {
  */
 function actionsOnAll(path, total) {
   const subject = `all dead letters (currently ${count(total)})`;
+  const retryAll = () =>
+    retryMany(`Deliver ${subject} again?`, (from) =>
+      api.post(`${path}/retry`, undefined, { query: { from } }),
+    );
   return [
-    button('Retry all', () => retry(path, subject), { admin: true }),
+    button('Retry all', retryAll, { admin: true }),
     button('Purge all', () => purge(path, subject), { kind: 'danger', admin: true }),
   ];
 }
@@ -193,16 +197,9 @@ function actionsOnAll(path, total) {
  */
 function actionsOnMatching(path, selector) {
   const retryMatching = () =>
-    formDialog({
-      title: 'Retry dead letters',
-      text: 'Deliver the dead letters that match the filters again, on all pages?',
-      action: 'Retry',
-      submit: () =>
-        untilComplete((from) =>
-          api.post(`${path}/matching/retry`, undefined, { query: { ...selector, from } }),
-        ),
-      done: (total) => toast(`Retrying ${plural(total, 'dead letter')}`),
-    });
+    retryMany('Deliver the dead letters that match the filters again, on all pages?', (from) =>
+      api.post(`${path}/matching/retry`, undefined, { query: { ...selector, from } }),
+    );
   const purgeMatching = () =>
     confirmDialog({
       title: 'Purge dead letters',
@@ -261,7 +258,38 @@ function rowActions(path, { id, topic }) {
 }
 
 /**
- * @param {DeadLetters | `${DeadLetters}/{}`} path
+ * @param {string} text
+ * @param {(from: Maybe<string>) => Promise<Api.BulkResult>} send
+ */
+function retryMany(text, send) {
+  const submit = async () => {
+    let remaining = 0;
+    const total = await untilComplete(async (from) => {
+      const result = await send(from);
+      remaining += result.remaining ?? 0;
+      return result;
+    });
+    return { total, remaining };
+  };
+  formDialog({
+    title: 'Retry dead letters',
+    text,
+    action: 'Retry',
+    submit,
+    done: ({ total, remaining }) => {
+      const title = `Retrying ${plural(total, 'dead letter')}`;
+      if (remaining === 0) {
+        toast(title);
+        return;
+      }
+      const advice = 'Retry again once fewer messages are waiting, or raise the size limit.';
+      toast(`${title}; no room for ${count(remaining)} more`, advice, 'warn');
+    },
+  });
+}
+
+/**
+ * @param {`${DeadLetters}/{}`} path
  * @param {Child} subject
  */
 function retry(path, subject) {

@@ -32,6 +32,7 @@ use super::caller::Caller;
 use super::file_status::FileStatus;
 use super::members::{Members, NodeAction, Query};
 use super::messaging::paging::SearchQueue;
+use super::objects::retry::RetryLocks;
 use super::oidc_state::OidcState;
 use super::problems;
 use super::publish_tally::PublishTally;
@@ -79,6 +80,7 @@ pub(crate) struct LocalNode {
     pub(super) oidc: OidcState,
     pub(super) publishes: PublishTally,
     pub(super) quorum: QuorumContact,
+    pub(super) retry_locks: RetryLocks,
     pub(super) stats: StatsHistory,
     /// Runs sinks and sources. Never set on a core that serves no clients.
     pub(crate) workers: OnceLock<Arc<Workers>>,
@@ -127,6 +129,7 @@ impl LocalNode {
             certificates,
             live_config,
             config_change: Mutex::default(),
+            retry_locks: RetryLocks::default(),
             config_sync: Arc::default(),
             files: FileStatus::default(),
             started_at: Instant::now(),

@@ -326,6 +326,10 @@ pub struct BulkResult {
     pub count: u64,
     /// Value of `from` for the request that continues the work; null once it is complete.
     pub next: Option<String>,
+    /// Selected dead letters that stay because the object has no room for them; absent if there are
+    /// none. If they cannot be counted in time, all of its dead letters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remaining: Option<u64>,
 }
 
 /// One page of a queue's messages, of its dead letters, or of the delayed messages. A page of

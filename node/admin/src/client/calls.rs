@@ -852,14 +852,25 @@ impl AdminClient {
         self.delete(&with_bulk_query(path, query)).await
     }
 
-    /// Retries the dead letter `id`, or else all.
-    pub async fn retry_dead_letters(
+    /// `query` may have only `from`.
+    pub async fn retry_all_dead_letters(
         &self,
         kind: ObjectType,
         name: &str,
-        id: Option<u64>,
+        query: &BulkQuery,
+    ) -> Result<BulkResult, ClientError> {
+        let path = format!("{}/retry", dead_letters_path(kind, name, None));
+        self.post(&with_bulk_query(path, query), &NoParameters {})
+            .await
+    }
+
+    pub async fn retry_dead_letter(
+        &self,
+        kind: ObjectType,
+        name: &str,
+        id: u64,
     ) -> Result<MessageCount, ClientError> {
-        let path = format!("{}/retry", dead_letters_path(kind, name, id));
+        let path = format!("{}/retry", dead_letters_path(kind, name, Some(id)));
         self.post(&path, &NoParameters {}).await
     }
 

@@ -7,14 +7,14 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate_admin::api::{BulkQuery, BulkResult, MessageSelector, Problem};
+use quorate_admin::api::{BulkQuery, BulkResult, Code, MessageCount, MessageSelector, Problem};
 use quorate_model::ids::{ObjectId, Offset, TenantId};
-use quorate_model::message_log::objects::{BulkAction, MessageFilter, Selection};
-use quorate_model::object::{ObjectKind, PartitionOffset};
+use quorate_model::message_log::objects::{BulkAction, MessageFilter, PendingAction, Selection};
+use quorate_model::object::{Object, ObjectKind, PartitionOffset};
 
 use super::audience::Audience;
-use super::catalog;
-use super::messages::Scan;
+use super::messages::{self, Scan};
+use super::{catalog, retry};
 use crate::admin::caller::Caller;
 use crate::admin::discard::{self, Loss, uncounted};
 use crate::admin::local_node::LocalNode;
@@ -40,6 +40,8 @@ struct Subject<'a> {
     /// Says where the messages are, in the confirmation of a purge.
     place: String,
     audit_action: &'static str,
+    /// Whether a retry must wait for room.
+    needs_room: bool,
 }
 
 pub(super) async fn run(
@@ -62,9 +64,94 @@ pub(super) async fn run(
         name: object.name.as_str(),
         place,
         audit_action: operation.audit_action(kind),
+        needs_room: retry::needs_room(node, &object)?,
     };
     let selected = Selected::parse(&Audience::of(node, &object)?, operation, query)?;
     run_on(node, caller, subject, operation, selected).await
+}
+
+pub(super) async fn retry_all(
+    node: &LocalNode,
+    caller: &Caller,
+    scope: Scope,
+    kind: ObjectKind,
+    name: &str,
+    query: BulkQuery,
+) -> Result<BulkResult, Problem> {
+    check_selects_all(&MessageSelector {
+        user: query.user,
+        client: query.client,
+        reason: query.reason,
+    })?;
+    let object = catalog::find(&catalog::current(node).await?, scope, kind, name)?;
+    if !retry::needs_room(node, &object)? {
+        let action = PendingAction::RetryDeadLetters;
+        let retried = catalog::resolve(node, caller, scope, kind, name, action, None).await?;
+        return Ok(BulkResult {
+            count: retried.count,
+            next: None,
+            remaining: None,
+        });
+    }
+    let range = query.from.as_deref().map(parse_range).transpose()?;
+    let filter = MessageFilter::default();
+    let scan = Scan::new(node, object.id, Selection::DeadLetters, filter, range).await?;
+    retry_within_room(node, caller, &object, scan, "all").await
+}
+
+pub(super) async fn retry_one(
+    node: &LocalNode,
+    caller: &Caller,
+    scope: Scope,
+    kind: ObjectKind,
+    name: &str,
+    id: &str,
+) -> Result<MessageCount, Problem> {
+    let object = catalog::find(&catalog::current(node).await?, scope, kind, name)?;
+    if !retry::needs_room(node, &object)? {
+        let action = PendingAction::RetryDeadLetters;
+        return catalog::resolve(node, caller, scope, kind, name, action, Some(id)).await;
+    }
+    let start = messages::parse_id(id)?;
+    let end = PartitionOffset {
+        offset: start.offset.next(),
+        ..start
+    };
+    let filter = MessageFilter::default();
+    let range = Some(start..end);
+    let mut scan = Scan::new(node, object.id, Selection::DeadLetters, filter, range).await?;
+    scan.stay_in_partition();
+    let description = format!("message {id}");
+    let result = retry_within_room(node, caller, &object, scan, &description).await?;
+    if result.remaining.is_some() || result.next.is_some() {
+        let error = format!("{kind} `{name}` has no room for dead letter {id}");
+        let hint = "a retry fills at most half of `--max-bytes`; wait until fewer messages are waiting, or raise that limit";
+        return Err(Problem::new(Code::Conflict, error).with_hint(hint));
+    }
+    if result.count == 0 {
+        return Err(catalog::no_dead_letter(kind, name, id));
+    }
+    Ok(MessageCount {
+        count: result.count,
+    })
+}
+
+async fn retry_within_room(
+    node: &LocalNode,
+    caller: &Caller,
+    object: &Object,
+    scan: Scan,
+    description: &str,
+) -> Result<BulkResult, Problem> {
+    let operation = Operation::RetryDeadLetters;
+    let subject = Subject {
+        id: object.id,
+        name: object.name.as_str(),
+        place: String::new(),
+        audit_action: operation.audit_action(object.spec.kind()),
+        needs_room: true,
+    };
+    run_scan(node, caller, subject, operation, scan, description).await
 }
 
 /// Which of a tenant's delayed messages to cancel.
@@ -108,6 +195,7 @@ pub(super) async fn cancel_delayed(
         name: &name,
         place: String::from("scheduled for later"),
         audit_action: "delayed.cancel",
+        needs_room: false,
     };
     run_on(node, caller, subject, operation, selected).await
 }
@@ -150,21 +238,38 @@ async fn run_on(
         range,
         description,
     } = selected;
+    let scan = Scan::new(node, subject.id, operation.selection(), filter, range).await?;
+    run_scan(node, caller, subject, operation, scan, &description).await
+}
+
+async fn run_scan(
+    node: &LocalNode,
+    caller: &Caller,
+    subject: Subject<'_>,
+    operation: Operation,
+    mut scan: Scan,
+    description: &str,
+) -> Result<BulkResult, Problem> {
     let target = format!("{}: {description}", subject.name);
-    let mut scan = Scan::new(node, subject.id, operation.selection(), filter, range).await?;
     if operation.action() == BulkAction::Purge {
         discard::check(caller, count(node, &subject.place, scan.clone())).await?;
     }
 
-    let result = scan
-        .run_for(node, operation.action(), CHANGE_TIME_LIMIT)
-        .await;
+    let result = if operation == Operation::RetryDeadLetters && subject.needs_room {
+        Box::pin(retry::run(node, subject.id, &mut scan)).await
+    } else {
+        let change = scan.run_for(node, operation.action(), CHANGE_TIME_LIMIT);
+        change.await.map(|()| 0)
+    };
     let audit_action = subject.audit_action;
-    if let Err(problem) = result {
-        node.audit(caller, audit_action, format!("{target}, unconfirmed"))
-            .await;
-        return Err(problem.with_hint("a part may have taken effect; repeat the command"));
-    }
+    let remaining = match result {
+        Ok(remaining) => remaining,
+        Err(problem) => {
+            node.audit(caller, audit_action, format!("{target}, unconfirmed"))
+                .await;
+            return Err(problem.with_hint("a part may have taken effect; repeat the command"));
+        }
+    };
     let count = scan.count;
     if count > 0 {
         node.audit(caller, audit_action, format!("{target}, count: {count}"))
@@ -175,6 +280,7 @@ async fn run_on(
     Ok(BulkResult {
         count,
         next: (!scan.is_done()).then_some(next),
+        remaining: (remaining > 0).then_some(remaining),
     })
 }
 

@@ -316,11 +316,15 @@ pub(super) async fn resolve(
     if let Some(id) = id
         && resolved.count == 0
     {
-        let error = format!("{kind} `{name}` has no dead letter with the ID {id}");
-        let hint = format!("run `quorate {kind} dead-letters {name}` to see the IDs");
-        return Err(Problem::new(Code::NotFound, error).with_hint(hint));
+        return Err(no_dead_letter(kind, name, id));
     }
     Ok(resolved)
+}
+
+pub(super) fn no_dead_letter(kind: ObjectKind, name: &str, id: &str) -> Problem {
+    let error = format!("{kind} `{name}` has no dead letter with the ID {id}");
+    let hint = format!("run `quorate {kind} dead-letters {name}` to see the IDs");
+    Problem::new(Code::NotFound, error).with_hint(hint)
 }
 
 pub(super) async fn delete(

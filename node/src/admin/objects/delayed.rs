@@ -137,7 +137,7 @@ async fn cancel_to_end(
     tenant: TenantId,
     cancellation: Cancellation,
 ) -> Result<MessageCount, Problem> {
-    let BulkResult { count, next } =
+    let BulkResult { count, next, .. } =
         bulk::cancel_delayed(node, caller, tenant, cancellation).await?;
     if next.is_some() {
         let error = format!("time ran out after {count} messages; repeat the request");

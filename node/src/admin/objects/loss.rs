@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::try_join_all;
 use quorate_admin::api::Problem;
 use quorate_model::ids::{ObjectId, Offset, TenantId, Timestamp};
 use quorate_model::message_log::objects::{
@@ -160,15 +159,9 @@ async fn of_update(
 
 /// The sum over the object's partitions. Needs cluster version 4.
 async fn sizes(node: &LocalNode, id: ObjectId) -> Result<ObjectSizes, Problem> {
-    let mut reads = Vec::new();
-    for partition in messages::partitions(node, id)? {
-        reads.push(read(node, ObjectRequest::Sizes(partition)));
-    }
+    let partitions = messages::partition_sizes(node, id).await;
     let mut total = ObjectSizes::default();
-    for response in try_join_all(reads).await? {
-        let ObjectResponse::Sizes(sizes) = response else {
-            return Err(malformed_response());
-        };
+    for (_, sizes) in partitions.map_err(|_| uncounted())? {
         total.waiting = total.waiting + sizes.waiting;
         total.dead_letters = total.dead_letters + sizes.dead_letters;
     }

@@ -14,7 +14,8 @@ use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{ObjectId, Offset};
 use quorate_model::message_log::objects::{
     Amount, BulkAction, ListRequest, Listing, MessageFilter, ObjectRequest, ObjectResponse,
-    ObjectStats, ObjectTables, Pending, PendingAction, Resolution, Search, Selection,
+    ObjectSizes, ObjectStats, ObjectTables, Pending, PendingAction, Resolution, Search, Selection,
+    message_size,
 };
 use quorate_model::message_log::{FetchedMessage, Record};
 use quorate_model::object::{Object, ObjectKind, Partition, PartitionOffset, StreamStart};
@@ -131,6 +132,20 @@ pub(super) async fn partition_stats(
 ) -> Result<Vec<(ObjectId, ObjectStats)>, Problem> {
     let requests = stats_requests(node, partitions(node, object)?);
     Ok(try_join_all(requests).await?.concat())
+}
+
+/// Needs cluster version 4.
+pub(super) async fn partition_sizes(
+    node: &LocalNode,
+    object: ObjectId,
+) -> Result<Vec<(ObjectId, ObjectSizes)>, Problem> {
+    let request = |id: ObjectId| async move {
+        match read(node, ObjectRequest::Sizes(id)).await? {
+            ObjectResponse::Sizes(sizes) => Ok((id, *sizes)),
+            _ => Err(malformed_response()),
+        }
+    };
+    try_join_all(partitions(node, object)?.into_iter().map(request)).await
 }
 
 /// What the object holds. The counters lack the partitions that are empty for good.
@@ -353,6 +368,54 @@ impl Scan {
         self.partitions.is_empty()
     }
 
+    /// The partition of the next step. The scan must not be done.
+    pub(super) fn partition(&self) -> ObjectId {
+        self.partitions[0].partition(self.remaining.start.number)
+    }
+
+    /// Leaves out the later partitions.
+    pub(super) fn stay_in_partition(&mut self) {
+        let number = self.remaining.start.number;
+        self.partitions.retain(|id| id.partition_number() == number);
+    }
+
+    pub(super) fn abandon(&mut self) {
+        self.partitions.clear();
+    }
+
+    /// The offsets and sizes of the next matching messages, and where their page ends.
+    pub(super) async fn peek(
+        &self,
+        node: &LocalNode,
+    ) -> Result<(Vec<(Offset, u64)>, Offset), Problem> {
+        let end = self.remaining.end.offset;
+        let page = ListRequest {
+            object: self.partition(),
+            selection: self.selection,
+            from: self.remaining.start.offset,
+            limit: ObjectTables::ROWS_PER_COMMAND as u32,
+        };
+        let listing = read_listing(node, page, &self.filter).await?;
+        let mut sizes = Vec::new();
+        for message in listing.batch.messages() {
+            if message.offset < end {
+                let bytes = message_size(message.topic, message.body);
+                sizes.push((message.offset, u64::from(bytes)));
+            }
+        }
+        Ok((sizes, listing.next.unwrap_or(end)))
+    }
+
+    /// Continues after `offset`, which is in the partition of the next step.
+    pub(super) async fn skip(&mut self, node: &LocalNode, offset: Offset) -> Result<(), Problem> {
+        if offset.next() < self.remaining.end.offset {
+            self.remaining.start.offset = offset.next();
+            return Ok(());
+        }
+        let start = continuation(self.partition(), None);
+        self.enter(node, start).await
+    }
+
     /// The range with which a new scan would continue this one.
     pub(super) fn unfinished(&self) -> Range<PartitionOffset> {
         self.first_spared.unwrap_or(self.remaining.start)..self.remaining.end
@@ -385,8 +448,18 @@ impl Scan {
     }
 
     async fn step(&mut self, node: &LocalNode, action: BulkAction) -> Result<(), Problem> {
+        self.step_until(node, action, Offset::MAX).await
+    }
+
+    /// A step that leaves the messages from `until` on to later ones.
+    pub(super) async fn step_until(
+        &mut self,
+        node: &LocalNode,
+        action: BulkAction,
+        until: Offset,
+    ) -> Result<(), Problem> {
         let Range { start, end } = self.remaining;
-        let partition = self.partitions[0].partition(start.number);
+        let partition = self.partition();
         let search = Search {
             page: ListRequest {
                 object: partition,
@@ -394,13 +467,14 @@ impl Scan {
                 from: start.offset,
                 limit: ObjectTables::ROWS_PER_COMMAND as u32,
             },
-            end: end.offset,
+            end: end.offset.min(until),
             filter: self.filter.clone(),
         };
         let resolution = resolve_page(node, action, search.clone()).await?;
         self.count += resolution.count;
         self.bytes += resolution.bytes;
-        let next = resolution.next.filter(|next| *next < end.offset);
+        let next = resolution.next.or(Some(until));
+        let next = next.filter(|next| *next < end.offset);
 
         let may_spare = partition == ObjectId::DELAYED && action == BulkAction::Purge;
         if may_spare && self.first_spared.is_none() {

@@ -5,6 +5,7 @@
 //! - `catalog`: lists, creates, updates and deletes objects of any kind.
 //! - `stream_sinks`: starts and rewinds the sinks that read a stream.
 //! - `bulk`: retries or purges the messages of one publisher, or those with one reason.
+//! - `retry`: retries only as many dead letters as fit.
 //! - `placement`: moves a sink or source to a node that can reach its server.
 //! - `tour`: decides when one whose requests fail tries other nodes.
 //! - `workers`: runs this node's sinks and sources, and asks other nodes about theirs.
@@ -34,6 +35,7 @@ pub(super) mod messages;
 pub(super) mod placement;
 pub(super) mod publishers;
 mod queues;
+pub(super) mod retry;
 pub(super) mod roll_call;
 pub(super) mod rules;
 mod schemas;

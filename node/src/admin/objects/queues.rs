@@ -8,7 +8,7 @@ use quorate_admin::api::{
     ObjectSettings, Problem, StoredMessagePage, TenantParam, TestOptions,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
-use quorate_model::message_log::objects::PendingAction::{PurgeDeadLetters, RetryDeadLetters};
+use quorate_model::message_log::objects::PendingAction::PurgeDeadLetters;
 use quorate_model::message_log::objects::Selection;
 use quorate_model::object::ObjectKind::Queue;
 use utoipa_axum::routes;
@@ -184,20 +184,22 @@ async fn list_dead_letters(
 /// Deliver all of a queue's dead letters again, each with a new set of attempts.
 #[utoipa::path(
     post, path = "/api/v1/queues/{name}/dead-letters/retry", tag = "streams and queues",
-    params(("name" = String, Path, description = "Queue name"), TenantParam),
-    responses((status = OK, body = MessageCount), Problem)
+    params(
+        ("name" = String, Path, description = "Queue name"),
+        ("from" = Option<String>, Query, description = "The previous response's `next`"),
+        TenantParam,
+    ),
+    responses((status = OK, body = BulkResult), Problem)
 )]
 async fn retry_dead_letters(
     State(node): HandlerState,
     caller: Caller,
     scope: Scope,
     PathParam(name): PathParam<String>,
-    QueryParams(selector): QueryParams<MessageSelector>,
-) -> Result<Json<MessageCount>, Problem> {
-    bulk::check_selects_all(&selector)?;
-    let count =
-        catalog::resolve(&node, &caller, scope, Queue, &name, RetryDeadLetters, None).await?;
-    Ok(Json(count))
+    QueryParams(query): QueryParams<BulkQuery>,
+) -> Result<Json<BulkResult>, Problem> {
+    let result = bulk::retry_all(&node, &caller, scope, Queue, &name, query).await?;
+    Ok(Json(result))
 }
 
 /// Deliver one dead letter again, with a new set of attempts.
@@ -216,16 +218,7 @@ async fn retry_dead_letter(
     scope: Scope,
     PathParam((name, id)): PathParam<(String, String)>,
 ) -> Result<Json<MessageCount>, Problem> {
-    let count = catalog::resolve(
-        &node,
-        &caller,
-        scope,
-        Queue,
-        &name,
-        RetryDeadLetters,
-        Some(&id),
-    )
-    .await?;
+    let count = bulk::retry_one(&node, &caller, scope, Queue, &name, &id).await?;
     Ok(Json(count))
 }
 

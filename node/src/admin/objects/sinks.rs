@@ -9,7 +9,7 @@ use quorate_admin::api::{
     TestOptions, UpdateOptions,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
-use quorate_model::message_log::objects::PendingAction::{PurgeDeadLetters, RetryDeadLetters};
+use quorate_model::message_log::objects::PendingAction::PurgeDeadLetters;
 use quorate_model::message_log::objects::Selection;
 use quorate_model::object::ObjectKind::Sink;
 use utoipa_axum::routes;
@@ -250,20 +250,22 @@ async fn list_sink_dead_letters(
 /// Deliver all of a sink's dead letters again, with its present settings.
 #[utoipa::path(
     post, path = "/api/v1/sinks/{name}/dead-letters/retry", tag = "sinks and sources",
-    params(("name" = String, Path, description = "Sink name"), TenantParam),
-    responses((status = OK, body = MessageCount), Problem)
+    params(
+        ("name" = String, Path, description = "Sink name"),
+        ("from" = Option<String>, Query, description = "The previous response's `next`"),
+        TenantParam,
+    ),
+    responses((status = OK, body = BulkResult), Problem)
 )]
 async fn retry_sink_dead_letters(
     State(node): HandlerState,
     caller: Caller,
     scope: Scope,
     PathParam(name): PathParam<String>,
-    QueryParams(selector): QueryParams<MessageSelector>,
-) -> Result<Json<MessageCount>, Problem> {
-    bulk::check_selects_all(&selector)?;
-    let count =
-        catalog::resolve(&node, &caller, scope, Sink, &name, RetryDeadLetters, None).await?;
-    Ok(Json(count))
+    QueryParams(query): QueryParams<BulkQuery>,
+) -> Result<Json<BulkResult>, Problem> {
+    let result = bulk::retry_all(&node, &caller, scope, Sink, &name, query).await?;
+    Ok(Json(result))
 }
 
 /// Deliver one dead letter again, with the sink's present settings.
@@ -282,16 +284,7 @@ async fn retry_sink_dead_letter(
     scope: Scope,
     PathParam((name, id)): PathParam<(String, String)>,
 ) -> Result<Json<MessageCount>, Problem> {
-    let count = catalog::resolve(
-        &node,
-        &caller,
-        scope,
-        Sink,
-        &name,
-        RetryDeadLetters,
-        Some(&id),
-    )
-    .await?;
+    let count = bulk::retry_one(&node, &caller, scope, Sink, &name, &id).await?;
     Ok(Json(count))
 }
 

@@ -8,7 +8,7 @@ use quorate_admin::api::{
     ObjectSettings, Problem, StoredMessagePage, TenantParam, TestOptions,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
-use quorate_model::message_log::objects::PendingAction::{PurgeDeadLetters, RetryDeadLetters};
+use quorate_model::message_log::objects::PendingAction::PurgeDeadLetters;
 use quorate_model::message_log::objects::Selection;
 use quorate_model::object::ObjectKind::Source;
 use utoipa_axum::routes;
@@ -181,20 +181,22 @@ async fn list_source_dead_letters(
 /// Publish all of a source's dead letters again.
 #[utoipa::path(
     post, path = "/api/v1/sources/{name}/dead-letters/retry", tag = "sinks and sources",
-    params(("name" = String, Path, description = "Source name"), TenantParam),
-    responses((status = OK, body = MessageCount), Problem)
+    params(
+        ("name" = String, Path, description = "Source name"),
+        ("from" = Option<String>, Query, description = "The previous response's `next`"),
+        TenantParam,
+    ),
+    responses((status = OK, body = BulkResult), Problem)
 )]
 async fn retry_source_dead_letters(
     State(node): HandlerState,
     caller: Caller,
     scope: Scope,
     PathParam(name): PathParam<String>,
-    QueryParams(selector): QueryParams<MessageSelector>,
-) -> Result<Json<MessageCount>, Problem> {
-    bulk::check_selects_all(&selector)?;
-    let count =
-        catalog::resolve(&node, &caller, scope, Source, &name, RetryDeadLetters, None).await?;
-    Ok(Json(count))
+    QueryParams(query): QueryParams<BulkQuery>,
+) -> Result<Json<BulkResult>, Problem> {
+    let result = bulk::retry_all(&node, &caller, scope, Source, &name, query).await?;
+    Ok(Json(result))
 }
 
 /// Publish one dead letter again.
@@ -213,16 +215,7 @@ async fn retry_source_dead_letter(
     scope: Scope,
     PathParam((name, id)): PathParam<(String, String)>,
 ) -> Result<Json<MessageCount>, Problem> {
-    let count = catalog::resolve(
-        &node,
-        &caller,
-        scope,
-        Source,
-        &name,
-        RetryDeadLetters,
-        Some(&id),
-    )
-    .await?;
+    let count = bulk::retry_one(&node, &caller, scope, Source, &name, &id).await?;
     Ok(Json(count))
 }
 

@@ -2,9 +2,11 @@
 
 use clap::{ArgGroup, Args};
 use quorate_admin::api::{
-    BulkQuery, BulkResult, MessageCount, MessageSelector, StoredMessageInfo, StoredMessagePage,
+    BulkQuery, BulkResult, Code, MessageCount, MessageSelector, Problem, StoredMessageInfo,
+    StoredMessagePage,
 };
 use quorate_admin::{AdminClient, ClientError, PageRequest};
+use serde::Serialize;
 
 use super::catalog::{Catalog, NameArgs};
 use crate::cli::access::count;
@@ -99,6 +101,14 @@ enum Operation {
     PurgeMessages,
 }
 
+/// The total of a retry's requests.
+#[derive(Default, Serialize)]
+struct Retried {
+    count: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remaining: Option<u64>,
+}
+
 impl SelectorArgs {
     fn to_selector(&self) -> MessageSelector {
         MessageSelector {
@@ -153,23 +163,22 @@ pub(super) async fn dead_letters(
     if args.export {
         return messages.export().await;
     }
-    let (verb, operation) = if args.retry {
-        ("retried", Operation::RetryDeadLetters)
-    } else if args.purge {
-        ("purged", Operation::PurgeDeadLetters)
-    } else {
+    if args.retry {
+        return messages.retry(args.id, args.page.json).await;
+    }
+    if !args.purge {
         return messages.print_page(List::DeadLetters, &args.page).await;
-    };
-    let resolved = if !messages.selector.is_empty() {
-        messages.resolve(operation, args.consent).await?
-    } else if args.retry {
-        client.retry_dead_letters(kind, name, args.id).await?
-    } else {
+    }
+    let resolved = if messages.selector.is_empty() {
         let send =
             async |client: &AdminClient| client.purge_dead_letters(kind, name, args.id).await;
         args.consent.request(client, output, send).await?
+    } else {
+        messages
+            .resolve(Operation::PurgeDeadLetters, args.consent)
+            .await?
     };
-    let text = format!("{verb} {}", count(resolved.count, "dead letter"));
+    let text = format!("purged {}", count(resolved.count, "dead letter"));
     output.outcome(args.page.json, &resolved, &text)
 }
 
@@ -242,6 +251,55 @@ impl Messages<'_> {
         }
     }
 
+    /// Fails if some stay dead letters for lack of room.
+    async fn retry(&self, id: Option<u64>, json: bool) -> Result<(), Failure> {
+        let Catalog {
+            client,
+            kind,
+            output,
+        } = *self.catalog;
+        let retried = match id {
+            Some(id) => Retried {
+                count: client.retry_dead_letter(kind, self.name, id).await?.count,
+                remaining: None,
+            },
+            None => self.retry_selected().await?,
+        };
+        let text = format!("retried {}", count(retried.count, "dead letter"));
+        output.outcome(json, &retried, &text)?;
+        let Some(remaining) = retried.remaining else {
+            return Ok(());
+        };
+        if json {
+            return Err(Failure::AlreadyReported(Code::Conflict));
+        }
+        let error = format!(
+            "`{}` has no room for {}, which it keeps",
+            self.name,
+            count(remaining, "more dead letter")
+        );
+        let hint = "a retry fills at most half of `--max-bytes`; repeat it once the waiting messages are being delivered, or raise that limit";
+        Err(Problem::new(Code::Conflict, error).with_hint(hint).into())
+    }
+
+    async fn retry_selected(&self) -> Result<Retried, Failure> {
+        let Catalog { client, output, .. } = *self.catalog;
+        let mut total = Retried::default();
+        let mut from = None;
+        loop {
+            let result = self.send(client, Operation::RetryDeadLetters, from).await?;
+            total.count += result.count;
+            if let Some(remaining) = result.remaining {
+                *total.remaining.get_or_insert(0) += remaining;
+            }
+            if result.next.is_none() {
+                return Ok(total);
+            }
+            output.note(&format!("{} so far", count(total.count, "dead letter")));
+            from = result.next;
+        }
+    }
+
     async fn resolve(
         &self,
         operation: Operation,
@@ -267,6 +325,9 @@ impl Messages<'_> {
             from,
         };
         match operation {
+            Operation::RetryDeadLetters if self.selector.is_empty() => {
+                client.retry_all_dead_letters(kind, name, &query).await
+            }
             Operation::RetryDeadLetters => {
                 client.retry_matching_dead_letters(kind, name, &query).await
             }

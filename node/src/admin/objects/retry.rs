@@ -1,0 +1,211 @@
+//! Retries dead letters only as far as they fit beside the waiting messages.
+//!
+//! The two have separate size limits, so a retry adds to what waits. It fills at most half of that
+//! limit, and leaves the other half to the publishers.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use quorate_admin::api::Problem;
+use quorate_model::ids::{ObjectId, Offset};
+use quorate_model::message_log::objects::BulkAction;
+use quorate_model::object::{Catalog, Object, ObjectKind, Overflow};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::messages::{self, SEARCH_VERSION, Scan};
+use crate::admin::local_node::LocalNode;
+
+/// Together, these two leave a margin before the console's timeout.
+const RETRY_TIME_LIMIT: Duration = Duration::from_secs(15);
+const COUNT_TIME_LIMIT: Duration = Duration::from_secs(5);
+/// A retry that lacks room ends once the backlog has not shrunk for this long.
+const STALL_TIME: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A step takes at most this part of the limit, or one dead letter, because a retry on another node
+/// may have seen the same room.
+const STEPS_PER_LIMIT: u64 = 8;
+
+/// Keeps this node's retries of one object from taking the same room.
+#[derive(Default)]
+pub(in crate::admin) struct RetryLocks(Mutex<BTreeMap<ObjectId, Weak<Mutex<()>>>>);
+
+impl RetryLocks {
+    async fn of(&self, object: ObjectId) -> Arc<Mutex<()>> {
+        let mut locks = self.0.lock().await;
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let existing = locks.get(&object).and_then(Weak::upgrade);
+        let lock = existing.unwrap_or_default();
+        locks.insert(object, Arc::downgrade(&lock));
+        lock
+    }
+}
+
+/// Whether retried dead letters could make `object` drop or refuse messages.
+pub(super) fn needs_room(node: &LocalNode, object: &Object) -> Result<bool, Problem> {
+    // Version 3 has one limit for both, so a retry changes nothing.
+    let has_separate_limits = node.view(|view| view.cluster_version() >= SEARCH_VERSION)?;
+    let spec = &object.spec;
+    let is_refusing_source = spec.kind() == ObjectKind::Source && spec.overflow == Overflow::Refuse;
+    let reads_stream = spec.input().is_some();
+    Ok(has_separate_limits && !is_refusing_source && !reads_stream)
+}
+
+/// Retries the dead letters of `scan` as room appears. Returns how many it has given up on. The scan
+/// is unfinished afterwards only if the time is up.
+pub(super) async fn run(
+    node: &LocalNode,
+    object: ObjectId,
+    scan: &mut Scan,
+) -> Result<u64, Problem> {
+    let deadline = Instant::now() + RETRY_TIME_LIMIT;
+    let lock = node.retry_locks.of(object).await;
+    let mut skipped = 0;
+    let mut least_waiting = u64::MAX;
+    let mut shrunk_at = Instant::now();
+    while !scan.is_done() && Instant::now() < deadline {
+        let guard = lock.lock().await;
+        // This comes first, so that it includes a message that fails during the step.
+        let room = Room::read(node, object, scan.partition()).await?;
+        let (letters, page_end) = scan.peek(node).await?;
+        match room.plan(&letters, page_end) {
+            Step::RetryUntil(end) => {
+                scan.step_until(node, BulkAction::Retry, end).await?;
+                least_waiting = u64::MAX;
+            }
+            Step::Skip(offset) => {
+                scan.skip(node, offset).await?;
+                skipped += 1;
+            }
+            Step::Wait => {
+                drop(guard);
+                if room.waiting_bytes < least_waiting {
+                    least_waiting = room.waiting_bytes;
+                    shrunk_at = Instant::now();
+                } else if shrunk_at.elapsed() >= STALL_TIME {
+                    let rest = count_rest(node, scan.clone()).await;
+                    scan.abandon();
+                    return Ok(rest.map_or(room.dead_letters, |rest| skipped + rest));
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+    Ok(skipped)
+}
+
+/// `None` if they cannot be counted in time.
+async fn count_rest(node: &LocalNode, mut scan: Scan) -> Option<u64> {
+    scan.count = 0;
+    let result = scan
+        .run_for(node, BulkAction::Count, COUNT_TIME_LIMIT)
+        .await;
+    (result.is_ok() && scan.is_done()).then_some(scan.count)
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    /// Retries the selected dead letters before this offset.
+    RetryUntil(Offset),
+    /// This one would not fit even if nothing were waiting.
+    Skip(Offset),
+    Wait,
+}
+
+/// Apart from `free_bytes`, these describe the whole object.
+#[derive(Default)]
+struct Room {
+    max_bytes: u64,
+    waiting_bytes: u64,
+    dead_letters: u64,
+    /// What a retry may add to one partition.
+    free_bytes: u64,
+}
+
+impl Room {
+    async fn read(
+        node: &LocalNode,
+        object: ObjectId,
+        partition: ObjectId,
+    ) -> Result<Self, Problem> {
+        let mut room = Self::default();
+        let mut own_bytes = 0;
+        for (id, sizes) in messages::partition_sizes(node, object).await? {
+            room.waiting_bytes += sizes.waiting.bytes;
+            room.dead_letters += sizes.dead_letters.messages;
+            if id == partition {
+                own_bytes = sizes.waiting.bytes;
+            }
+        }
+        let catalog = node.view(|view| view.catalog().clone())?;
+        room.max_bytes = catalog.get(object).map_or(0, |found| found.spec.max_bytes);
+        let own_limit = partition_limit(&catalog, partition, room.max_bytes);
+        // The total matters too, because a partition that grows lowers the limits of the others.
+        let in_object = (room.max_bytes / 2).saturating_sub(room.waiting_bytes);
+        let in_partition = (own_limit / 2).saturating_sub(own_bytes);
+        room.free_bytes = in_object.min(in_partition);
+        Ok(room)
+    }
+
+    /// `letters` are the offsets and sizes of the selected dead letters before `page_end`.
+    fn plan(&self, letters: &[(Offset, u64)], page_end: Offset) -> Step {
+        let Some((&(first, mut taken), later)) = letters.split_first() else {
+            return Step::RetryUntil(page_end);
+        };
+        if taken > self.max_bytes / 2 {
+            return Step::Skip(first);
+        }
+        if taken > self.free_bytes {
+            return Step::Wait;
+        }
+        let step_bytes = self.free_bytes.min(self.max_bytes / STEPS_PER_LIMIT);
+        for &(offset, bytes) in later {
+            taken += bytes;
+            if taken > step_bytes {
+                return Step::RetryUntil(offset);
+            }
+        }
+        Step::RetryUntil(page_end)
+    }
+}
+
+/// No more than the limit that the partition's leader applies, under either policy. The leader knows
+/// only the sizes that the other partitions have reported.
+fn partition_limit(catalog: &Catalog, partition: ObjectId, max_bytes: u64) -> u64 {
+    let mut limit = max_bytes;
+    for other in catalog.live_partitions_of(partition) {
+        if other.id() != partition {
+            limit = limit.saturating_sub(catalog.usage(other.id()).waiting_bytes);
+        }
+    }
+    let cap_bytes = catalog.usage(partition).cap_bytes;
+    cap_bytes.map_or(limit, |cap| limit.min(cap))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_step_takes_only_what_fits() {
+        let at = Offset::new;
+        for (free_bytes, sizes, expected) in [
+            (400, vec![], Step::RetryUntil(at(9))),
+            (400, vec![50, 50], Step::RetryUntil(at(9))),
+            (400, vec![50, 50, 50], Step::RetryUntil(at(2))),
+            (99, vec![50, 50], Step::RetryUntil(at(1))),
+            (49, vec![50, 1], Step::Wait),
+            (400, vec![400, 1], Step::RetryUntil(at(1))),
+            (400, vec![401, 1], Step::Skip(at(0))),
+        ] {
+            let room = Room {
+                max_bytes: 800,
+                free_bytes,
+                ..Room::default()
+            };
+            let letters: Vec<(Offset, u64)> = (0..9).map(at).zip(sizes).collect();
+            assert_eq!(room.plan(&letters, at(9)), expected, "{letters:?}");
+        }
+    }
+}
