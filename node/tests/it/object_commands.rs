@@ -91,6 +91,44 @@ fn publisher_at_fault_is_named_and_only_its_messages_are_resolved() {
 }
 
 #[test]
+fn drop_alarm_names_the_publisher_that_paid() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "node", Vec::new());
+    stdout(&node, "stream create plant -t plant --max-bytes 20KB");
+    let mut good = connect_v5(node.mqtt_address(), "good");
+    for _ in 0..20 {
+        good.publish(&message("plant", QoS::AtLeastOnce, &[b'x'; 100]));
+    }
+    // Nothing of this client is left after the eviction.
+    let mut bad = connect_v5(node.mqtt_address(), "bad");
+    bad.publish(&message("plant", QoS::AtLeastOnce, &vec![b'x'; 20_000]));
+    let expected = ["were from anonymous client \"bad\"", "ban add client:bad"];
+    wait_for_text(&expected, || Ok(node.cli("cluster alarms").stdout));
+    assert_eq!(query(&node, "stream show plant")["stats"]["messages"], 20);
+}
+
+#[test]
+fn alarm_has_commands_for_the_longest_client_id() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "node", Vec::new());
+    stdout(&node, "stream create plant -t plant --max-bytes 20KB");
+    let [quiet_id, noisy_id] = ["q", "n"].map(|last| "x".repeat(1_023) + last);
+    let mut quiet = connect_v5(node.mqtt_address(), &quiet_id);
+    quiet.publish(&message("plant", QoS::AtLeastOnce, b"first"));
+    let mut noisy = connect_v5(node.mqtt_address(), &noisy_id);
+    for _ in 0..30 {
+        noisy.publish(&message("plant", QoS::AtLeastOnce, &[b'x'; 1_000]));
+    }
+    let ban = format!("ban add client:{noisy_id}");
+    let purge = format!("stream purge plant --client {noisy_id}");
+    let expected = [ban.as_str(), purge.as_str()];
+    wait_for_text(&expected, || Ok(node.cli("cluster alarms").stdout));
+    stdout(&node, &ban);
+    stdout(&node, &format!("{purge} --yes"));
+    assert_eq!(offsets(&node, "plant"), [0]);
+}
+
+#[test]
 fn full_delayed_quota_refuses_only_delayed_publishes() {
     let dir = tempfile::tempdir().unwrap();
     let settings = vec!["quotas.max_delayed_bytes=100000".to_owned()];

@@ -256,6 +256,15 @@ mod tests {
     }
 
     #[test]
+    fn revocation_is_suggested_only_with_its_reach() {
+        let cut = "x".repeat(2_000);
+        for client in [None, Some("a"), Some(cut.as_str())] {
+            let remedy = share_of(Some("fleet"), client).remedy.unwrap();
+            assert!(remedy.contains("login for all clients"), "{remedy}");
+        }
+    }
+
+    #[test]
     fn publisher_of_a_deleted_tenant_is_not_mistaken_for_one_of_the_default_tenant() {
         let share = share_of(Some(&TenantId::new(1).qualify("fleet")), None);
         assert_eq!(share.user.as_deref(), Some("(deleted):fleet"));
