@@ -94,6 +94,7 @@ pub use membership::join_error::JoinError;
 pub use membership::operation::{
     LeaveError, MembershipOperation, OperationError, OperationProgress, OperationStep,
 };
+pub use message_log::objects::accounts::MAX_PUBLISHER_NAME_BYTES;
 pub use message_log::retention::drops::{BacklogLoss, DropCause};
 pub use message_log::retention::lost::{LostByHolder, LostMessages};
 pub use message_log::retention::total_backlog::ShardBacklog;

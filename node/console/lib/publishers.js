@@ -14,9 +14,6 @@ import { toast } from './toast.js';
 
 /** @typedef {{user?: Maybe<string>, client?: Maybe<string>}} Publisher */
 
-/** The conditions for which the largest publisher may be at fault. */
-const SHORT_OF_SPACE = ['filling', 'full', 'dropping'];
-
 /** @type {Column<Publisher>[]} */
 const PUBLISHER_COLUMNS = [
   column('User', ({ user }) => untrusted(user)),
@@ -50,9 +47,13 @@ export async function untilComplete(send) {
  *
  * @param {Api.ObjectInfo} object
  */
-export function faultNotice({ status, largest_publishers: [largest] = [] }) {
-  if (!largest || !status.some((condition) => SHORT_OF_SPACE.includes(condition))) return null;
-  const title = `${largest.percent}% of its messages are from ${largest.description}`;
+export function faultNotice({ status, overflow, largest_publishers: [largest] = [] }) {
+  const isFilling = status.includes('filling') || status.includes('full');
+  // Such an object lists the publishers that paid for its latest eviction.
+  const hasEvicted = status.includes('dropping') && overflow !== 'refuse';
+  if (!largest || !(isFilling || hasEvicted)) return null;
+  const verb = isFilling ? 'are' : 'were';
+  const title = `${largest.percent}% of its messages ${verb} from ${largest.description}`;
   return notice('warn', prose(title), largest.remedy && prose(largest.remedy));
 }
 

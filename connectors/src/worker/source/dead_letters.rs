@@ -28,7 +28,7 @@ const UNPUBLISHABLE: &str = "$SYS/unpublishable";
 /// A message with more payload or properties is stored in parts.
 const PART_BYTES: usize = 4 << 20;
 const MAX_PROPERTY_BYTES: usize = 512 << 10;
-/// The alarm offers no command for a longer client ID.
+/// Short enough for the alarm to offer a command that selects it.
 const MAX_CLIENT_ID_BYTES: usize = 252;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 

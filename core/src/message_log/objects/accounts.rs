@@ -9,6 +9,7 @@ use quorate_model::ids::{ObjectId, Offset, Timestamp};
 use quorate_model::message_log::Record;
 use quorate_model::message_log::objects::{ObjectCommand, ObjectTables, Selection};
 use quorate_model::object::{Holding, Object, ObjectKind, Overflow, Part, Publisher, ShardCatalog};
+use quorate_model::tenant;
 
 use super::holders::{Cuts, Largest, Tally};
 use super::ledger::{Ledger, PageBudget};
@@ -20,6 +21,9 @@ use crate::message_log::index::IndexError;
 /// Counting follows both the appends and the evictions, so it gets more than those.
 const PAGES_TO_COUNT: u32 = 24;
 const PAGES_TO_EVICT: u32 = 12;
+/// A longer name of a publisher is cut in an object's usage, because every view holds that. A cut
+/// name still exceeds this length. It covers the default of `mqtt.max_client_id_bytes`.
+pub const MAX_PUBLISHER_NAME_BYTES: usize = 1_024 + tenant::PREFIX_BYTES;
 
 #[derive(Clone, Default)]
 pub(super) struct Accounts {
@@ -36,6 +40,33 @@ pub(super) struct Evictions {
     pub(super) commands: Vec<(ObjectId, ObjectCommand)>,
     /// Some object may still exceed its limit afterwards.
     pub(super) has_more: bool,
+    /// For each object that loses waiting messages to its size limit.
+    pub(super) payments: BTreeMap<ObjectId, Payment>,
+}
+
+/// The largest publishers that pay for an eviction, with what they held before it.
+pub(super) struct Payment {
+    largest: Vec<Largest>,
+    total: u64,
+    /// Whether they were singled out, instead of losing the oldest messages like all others.
+    pub(super) is_selective: bool,
+}
+
+impl Payment {
+    fn new(tally: &Tally, cuts: &Cuts) -> Self {
+        let mut largest = tally.largest_payers(cuts);
+        largest.truncate(Holding::MAX_REPORTED);
+        Self {
+            largest,
+            total: tally.total(),
+            is_selective: cuts.has_payers(),
+        }
+    }
+
+    /// Reads the names from messages that the eviction may remove. May wait for the disk.
+    pub(super) fn name_payers(self, shard: &Shard) -> Result<Vec<Holding>, IndexError> {
+        name_all(shard, self.largest, self.total)
+    }
 }
 
 impl Accounts {
@@ -172,6 +203,7 @@ impl Accounts {
     ) -> Result<Evictions, IndexError> {
         let mut budget = PageBudget(PAGES_TO_EVICT);
         let mut commands = Vec::new();
+        let mut payments = BTreeMap::new();
         let tables = &snapshot.tables;
         for key in self.in_turn(self.last_evicted) {
             let (id, part) = key;
@@ -204,6 +236,9 @@ impl Accounts {
                 let command = removal.command(id, snapshot)?;
                 commands.extend(command.map(|command| (id, command)));
             }
+            if part == Part::Waiting {
+                payments.insert(id, Payment::new(&tally, &cuts));
+            }
             let evictions = ledger.take_payments(shard, snapshot, &mut cuts, &mut budget)?;
             for eviction in evictions {
                 let command = ObjectCommand::Evict(Box::new(eviction));
@@ -217,7 +252,11 @@ impl Accounts {
             }
         }
         let has_more = !commands.is_empty() || budget.is_used_up();
-        Ok(Evictions { commands, has_more })
+        Ok(Evictions {
+            commands,
+            has_more,
+            payments,
+        })
     }
 }
 
@@ -280,12 +319,16 @@ fn excess(
 
 /// Reads the names of the largest holders. May wait for the disk.
 pub(super) fn name_largest(shard: &Shard, tally: &Tally) -> Result<Vec<Holding>, IndexError> {
+    name_all(shard, tally.largest(), tally.total())
+}
+
+fn name_all(shard: &Shard, ranked: Vec<Largest>, total: u64) -> Result<Vec<Holding>, IndexError> {
     let mut holdings = Vec::new();
-    for largest in tally.largest().into_iter().take(Holding::MAX_REPORTED) {
+    for largest in ranked.into_iter().take(Holding::MAX_REPORTED) {
         let Some(publisher) = name(shard, largest)? else {
             continue;
         };
-        let percent = (largest.count.weight * 100).div_ceil(tally.total()) as u8;
+        let percent = (largest.count.weight * 100).div_ceil(total) as u8;
         holdings.push(Holding { publisher, percent });
     }
     Ok(holdings)
@@ -327,8 +370,19 @@ fn read_publisher(shard: &Shard, offset: Offset) -> Result<Option<Publisher>, In
     let mut publisher = None;
     shard.read_messages_while(&[offset], usize::MAX, |message| {
         let author = Record::decode(message.body).map(|record| record.author);
-        publisher = author.map(|author| Publisher::new(author.principal, author.client_id));
+        publisher = author.map(|author| Publisher {
+            principal: author.principal.map(shorten),
+            client_id: author.client_id.map(shorten),
+        });
         true
     })?;
     Ok(publisher)
+}
+
+fn shorten(name: &str) -> String {
+    if name.len() <= MAX_PUBLISHER_NAME_BYTES {
+        return name.to_owned();
+    }
+    let end = name.ceil_char_boundary(MAX_PUBLISHER_NAME_BYTES);
+    format!("{}…", &name[..end])
 }

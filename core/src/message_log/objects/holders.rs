@@ -399,10 +399,22 @@ impl Tally {
 
     /// The largest first.
     pub(super) fn largest(&self) -> Vec<Largest> {
+        self.largest_among(|_| true)
+    }
+
+    /// Like [`Self::largest`], without the holders that `cuts` spare.
+    pub(super) fn largest_payers(&self, cuts: &Cuts) -> Vec<Largest> {
+        self.largest_among(|holder| {
+            let mut clients = cuts.clients.range(ClientKey::range_of(holder));
+            !cuts.has_payers() || cuts.holders.contains_key(&holder) || clients.next().is_some()
+        })
+    }
+
+    fn largest_among(&self, is_included: impl Fn(u64) -> bool) -> Vec<Largest> {
         let floor = self.floor(0);
         let mut largest = Vec::new();
         for (holder, count) in &self.holders.0 {
-            if count.weight <= floor {
+            if count.weight <= floor || !is_included(*holder) {
                 continue;
             }
             let clients = self.clients_of(*holder).map(|(_, count)| count);
@@ -437,6 +449,11 @@ impl Tally {
 }
 
 impl Cuts {
+    /// Otherwise only the oldest messages go, whoever holds them.
+    pub(super) fn has_payers(&self) -> bool {
+        !self.clients.is_empty() || !self.holders.is_empty()
+    }
+
     /// A holder or its addresses count only if none of its clients pays.
     pub(super) fn payers(&self) -> Payers {
         let has_client = |holder: u64| self.clients.keys().any(|key| key.holder == holder);

@@ -27,7 +27,7 @@ use quorate_model::state::command::Command;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::accounts::{self, Accounts, Evictions};
+use super::accounts::{self, Accounts, Evictions, Payment};
 use super::disk_share::DiskShares;
 use super::editions;
 use super::handover::{self, Handover, SealDelays};
@@ -479,18 +479,44 @@ impl Leader<'_> {
             evictions.commands.append(&mut expiries);
             Ok::<_, IndexError>((evictions, accounts))
         };
-        let (evictions, accounts) = self.shard.offload(build).await?;
+        let (mut evictions, accounts) = self.shard.offload(build).await?;
+        let mut dropping = BTreeSet::new();
         for (id, command) in &evictions.commands {
             let object = catalog.get(*id);
             let is_capped = self.shares.caps.contains_key(id) && !limits::is_expiry(command);
             if is_capped || object.is_some_and(|object| limits::is_alarming(object, command)) {
-                self.dropped_at.insert(*id, Instant::now());
+                dropping.insert(*id);
             }
+        }
+        for id in dropping {
+            self.dropped_at.insert(id, Instant::now());
+            self.note_payers(id, evictions.payments.remove(&id)).await;
         }
         self.commit(evictions.commands).await?;
         self.note_overtaken_sinks(&tables);
         *self.accounts.lock() = accounts;
         Ok(Remaining::work_if(evictions.has_more))
+    }
+
+    /// There is no `payment` if only expired messages or dead letters are removed.
+    async fn note_payers(&mut self, id: ObjectId, payment: Option<Payment>) {
+        let Some(payment) = payment else {
+            if !self.reporter.has_payers_within(id, DROP_ALARM_TIME) {
+                self.reporter.set_payers(id, Vec::new());
+            }
+            return;
+        };
+        // The page budget bounds the selective payments of a step, but not the others.
+        if !payment.is_selective && self.reporter.has_payers_within(id, usage::INTERVAL) {
+            return;
+        }
+        let shard = self.shard.clone();
+        let named = self
+            .shard
+            .offload(move || payment.name_payers(&shard))
+            .await;
+        // An unreadable message must not prevent the eviction.
+        self.reporter.set_payers(id, named.unwrap_or_default());
     }
 
     /// The objects whose status has `changed` go first.
@@ -529,7 +555,14 @@ impl Leader<'_> {
                 .reporter
                 .seconds_left(object, limit, status, &tables, now);
             let is_urgent = changed.contains(&id);
+            // The alarms of an object that is filling or refuses are about its current holders.
+            let names_payers = status.is_dropping
+                && object.spec.overflow == Overflow::DropOldest
+                && full_in_secs.is_none();
             let [mut waiting, dead_letters] = [Part::Waiting, Part::DeadLetters].map(|part| {
+                if part == Part::Waiting && names_payers {
+                    return self.reporter.payers(id, old, is_urgent);
+                }
                 let accounts = self.accounts.lock();
                 self.reporter
                     .holders((id, part), &accounts, &tables, is_urgent)
@@ -537,9 +570,6 @@ impl Leader<'_> {
             if object.spec.kind() == ObjectKind::Source {
                 // Only the dead letters that an operator retries are waiting.
                 waiting = Holders::None;
-            } else if status.is_dropping && matches!(waiting, Holders::None) {
-                // The alarm outlasts the backlog, and must still name its cause.
-                waiting = Holders::Unchanged;
             }
             let mut waiting_publishers = None;
             let phase = whole.partition(id).map(|partition| partition.phase);
@@ -562,6 +592,8 @@ impl Leader<'_> {
             commands.extend(usage_change(id, old, new));
         }
         self.reporter.retain(|id| catalog.contains(id));
+        self.reporter
+            .retain_payers(|id| self.dropped_at.contains_key(&id));
         if !commands.is_empty() {
             tokio::time::timeout(METADATA_TIMEOUT, core.propose_many(commands)).await??;
         }
@@ -588,6 +620,7 @@ impl Leader<'_> {
         match holders {
             Holders::Unchanged => Ok(old.to_vec()),
             Holders::None => Ok(Vec::new()),
+            Holders::Named(holdings) => Ok(holdings),
             Holders::LargestOf(tally) => {
                 let shard = self.shard.clone();
                 let name = move || accounts::name_largest(&shard, &tally);

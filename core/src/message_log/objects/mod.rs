@@ -18,7 +18,7 @@
 //! - `leader`: commits checkpoints and those decisions.
 //! - `v3`: the size limits of cluster version 3.
 
-mod accounts;
+pub(crate) mod accounts;
 #[cfg(test)]
 mod delayed_tests;
 mod disk_share;

@@ -16,7 +16,7 @@ use super::accounts::{Accounts, held_bytes};
 use super::forecast::Forecast;
 use super::holders::Tally;
 
-const INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 const MATERIAL_PERCENT: u8 = 5;
 
 #[derive(Default)]
@@ -26,6 +26,15 @@ pub(super) struct Reporter {
     named: BTreeMap<(ObjectId, Part), (u64, Instant)>,
     /// The delayed messages have no ledger.
     delayed_named_at: Option<Instant>,
+    /// For the objects that have dropped messages under this leader, while their alarm lasts.
+    payers: BTreeMap<ObjectId, NamedPayers>,
+}
+
+/// The publishers that paid for an object's latest eviction.
+struct NamedPayers {
+    holdings: Vec<Holding>,
+    named_at: Instant,
+    reported_at: Option<Instant>,
 }
 
 /// What is to become of the holders in a report.
@@ -34,12 +43,53 @@ pub(super) enum Holders {
     None,
     LargestOf(Tally),
     LargestOfDelayed,
+    Named(Vec<Holding>),
 }
 
 impl Reporter {
     pub(super) fn retain(&mut self, exists: impl Fn(ObjectId) -> bool) {
         self.forecasts.retain(|id, _| exists(*id));
         self.named.retain(|(id, _), _| exists(*id));
+    }
+
+    pub(super) fn retain_payers(&mut self, is_dropping: impl Fn(ObjectId) -> bool) {
+        self.payers.retain(|id, _| is_dropping(*id));
+    }
+
+    pub(super) fn has_payers_within(&self, id: ObjectId, age: Duration) -> bool {
+        let payers = self.payers.get(&id);
+        payers.is_some_and(|payers| !payers.holdings.is_empty() && payers.named_at.elapsed() < age)
+    }
+
+    pub(super) fn set_payers(&mut self, id: ObjectId, holdings: Vec<Holding>) {
+        let reported_at = self.payers.get(&id).and_then(|payers| payers.reported_at);
+        let payers = NamedPayers {
+            holdings,
+            named_at: Instant::now(),
+            reported_at,
+        };
+        self.payers.insert(id, payers);
+    }
+
+    /// Replaces [`Self::holders`] for an object that drops messages. What an eviction leaves may
+    /// all belong to bystanders.
+    pub(super) fn payers(&mut self, id: ObjectId, old: &ObjectUsage, is_urgent: bool) -> Holders {
+        self.named.remove(&(id, Part::Waiting));
+        let was_filling = old.full_in_secs.is_some();
+        let Some(payers) = self.payers.get_mut(&id) else {
+            // Otherwise the previous leader has named them.
+            return if was_filling {
+                Holders::None
+            } else {
+                Holders::Unchanged
+            };
+        };
+        let is_due = payers.reported_at.is_none_or(|at| at.elapsed() >= INTERVAL);
+        if !is_due && !is_urgent && !was_filling {
+            return Holders::Unchanged;
+        }
+        payers.reported_at = Some(Instant::now());
+        Holders::Named(payers.holdings.clone())
     }
 
     /// `None` once the object drops or refuses, which has an alarm of its own.

@@ -153,7 +153,7 @@ pub struct ObjectInfo {
     pub stats: Option<ObjectStatistics>,
     /// Estimated seconds until it reaches its size limit; null unless it is `filling`.
     pub full_in_secs: Option<u64>,
-    /// Up to three publishers, the largest first; empty while it is less than half full.
+    /// Up to three publishers, the largest first, once it is half full; after a drop, those that paid.
     #[serde(default)]
     pub largest_publishers: Vec<PublisherShare>,
     /// Up to three publishers of its dead letters, the largest first.

@@ -42,7 +42,16 @@ struct State<'a> {
     object: &'a Object,
     status: &'a ObjectStatus,
     usage: &'a ObjectUsage,
+    payer: Option<Payer<'a>>,
     naming: Naming<'a>,
+}
+
+/// The largest publisher that paid when the object last exceeded its size limit.
+#[derive(Clone, Copy)]
+struct Payer<'a> {
+    holding: &'a Holding,
+    /// What it had a share of, with a verb.
+    whole: &'static str,
 }
 
 /// A part of an object's state that raises an alarm.
@@ -100,12 +109,7 @@ const CONDITIONS: [Condition; 6] = [
         summary: "has lost messages to its limits in the last 10 minutes",
         detail: |_| None,
         action: make_room,
-        largest: |state| {
-            Some(Largest {
-                whole: "its messages were",
-                ..largest_in_messages(state)?
-            })
-        },
+        largest: largest_payer,
     },
     Condition {
         alarm: "object_lagging",
@@ -154,6 +158,40 @@ fn largest_in_messages(state: State<'_>) -> Option<Largest<'_>> {
         share: message_share(state.object, holding, state.naming),
         whole: "its messages are",
     })
+}
+
+fn largest_payer(state: State<'_>) -> Option<Largest<'_>> {
+    let Payer { holding, whole } = state.payer?;
+    Some(Largest {
+        holding,
+        share: message_share(state.object, holding, state.naming),
+        whole,
+    })
+}
+
+/// A partition that drops reports its payers as its largest publishers, unless it is filling up
+/// again. The object's overall usage would mix them with the holders of its other partitions.
+fn find_payer<'a>(catalog: &'a Catalog, object: &Object) -> Option<Payer<'a>> {
+    if object.spec.overflow == Overflow::Refuse {
+        return None;
+    }
+    let ids = Vec::from_iter(
+        catalog
+            .live_partitions_of(object.id)
+            .map(|partition| partition.id()),
+    );
+    let dropping = ids.iter().filter(|id| catalog.status(**id).is_dropping);
+    let holding = dropping
+        .map(|id| catalog.usage(*id))
+        .filter(|usage| usage.full_in_secs.is_none())
+        .filter_map(|usage| usage.largest.first())
+        .max_by_key(|holding| holding.percent)?;
+    let whole = if ids.len() > 1 {
+        "one partition's messages were"
+    } else {
+        "its messages were"
+    };
+    Some(Payer { holding, whole })
 }
 
 fn largest_in_dead_letters(state: State<'_>) -> Option<Largest<'_>> {
@@ -228,6 +266,7 @@ pub(super) fn alarms(node: &LocalNode, publishers: Publishers) -> Vec<Alarm> {
         object,
         status,
         usage,
+        payer: find_payer(&catalog, object),
         naming,
     });
     let states = Vec::from_iter(states);
@@ -575,6 +614,7 @@ mod tests {
             object: &object,
             status,
             usage: &usage,
+            payer: None,
             naming: naming(),
         };
         let mut alarms = Vec::new();
@@ -594,6 +634,7 @@ mod tests {
             object: &object,
             status: catalog.status(object.id),
             usage: catalog.usage(object.id),
+            payer: None,
             naming: naming(),
         };
         for condition in &CONDITIONS {

@@ -4,6 +4,7 @@
 //! in backquotes, or become a further word or option of a command.
 
 use quorate_admin::api::{Entity, EntityKind, PublisherShare};
+use quorate_core::MAX_PUBLISHER_NAME_BYTES;
 use quorate_model::access::Tenants;
 use quorate_model::ids::TenantId;
 use quorate_model::object::{Holding, Object, ObjectName, ObjectStatus, ObjectUsage, Publisher};
@@ -11,8 +12,7 @@ use quorate_model::tenant;
 
 use crate::terminal::shell_word;
 
-/// A longer name may have been cut, and a command with it would then miss the publisher.
-const MAX_COMMAND_NAME_BYTES: usize = 252;
+const NAME_TOO_LONG: &str = "Its name is too long to be shown in a command.";
 
 /// `None` once the object is full, which its status can show before its usage does.
 pub(in crate::admin) fn full_in_secs(status: &ObjectStatus, usage: &ObjectUsage) -> Option<u64> {
@@ -61,7 +61,7 @@ pub(in crate::admin) fn message_share(
     naming: Naming<'_>,
 ) -> PublisherShare {
     let purge = naming.object_command(object, "purge", &holding.publisher);
-    let remedy = purge.and_then(|purge| stop_remedy(&holding.publisher, &purge, naming));
+    let remedy = stop_remedy(&holding.publisher, purge.as_deref(), naming);
     share(holding, remedy, naming)
 }
 
@@ -72,9 +72,10 @@ pub(in crate::admin) fn delayed_share(holding: &Holding, naming: Naming<'_>) -> 
 
 fn delayed_remedy(publisher: &Publisher, naming: Naming<'_>) -> Option<String> {
     let viewer = tenant_of(publisher);
-    let options = selecting_options(publisher, Naming { viewer, ..naming })?;
-    let cancel = naming.command(viewer, &format!("delayed cancel {options}"))?;
-    stop_remedy(publisher, &cancel, naming)
+    let options = selecting_options(publisher, Naming { viewer, ..naming });
+    let cancel =
+        options.and_then(|options| naming.command(viewer, &format!("delayed cancel {options}")));
+    stop_remedy(publisher, cancel.as_deref(), naming)
 }
 
 /// A share of the object's dead letters.
@@ -84,8 +85,11 @@ pub(in crate::admin) fn dead_letter_share(
     naming: Naming<'_>,
 ) -> PublisherShare {
     let command = naming.object_command(object, "dead-letters", &holding.publisher);
-    let remedy =
-        command.map(|command| format!("`{command}` selects only this publisher's dead letters."));
+    let remedy = if has_cut_name(&holding.publisher) {
+        Some(NAME_TOO_LONG.to_owned())
+    } else {
+        command.map(|command| format!("`{command}` selects only this publisher's dead letters."))
+    };
     share(holding, remedy, naming)
 }
 
@@ -136,51 +140,66 @@ fn tenant_of(publisher: &Publisher) -> TenantId {
 }
 
 /// The usage does not tell whether other clients share a client's login, so both cases are covered.
-/// `purge` is the command that removes its messages.
-fn stop_remedy(publisher: &Publisher, purge: &str, naming: Naming<'_>) -> Option<String> {
+/// `purge` is the command that removes its messages, if there is one.
+fn stop_remedy(publisher: &Publisher, purge: Option<&str>, naming: Naming<'_>) -> Option<String> {
     let command = |words: &str| naming.command(tenant_of(publisher), words);
     let user = whole_name(publisher.principal.as_deref()).map(tenant::plain);
     let client = whole_name(publisher.client_id.as_deref()).map(tenant::plain);
+    let and_purge = purge
+        .map(|purge| format!(" and `{purge}`"))
+        .unwrap_or_default();
     if let Some((kind, name)) = user.and_then(as_connector) {
         let pause = with_name(&command(&format!("{kind} pause"))?, name, "");
         return Some(format!(
-            "If that {kind} misbehaves, run `{pause}` and `{purge}`."
+            "If that {kind} misbehaves, run `{pause}`{and_purge}."
         ));
     }
 
     let mut sentences = Vec::new();
+    if has_cut_name(publisher) {
+        sentences.push(NAME_TOO_LONG.to_owned());
+    }
     if let Some(client) = client {
         let subject = shell_word(&format!("client:{client}"));
         let ban = command(&format!("ban add {subject}"))?;
         sentences.push(format!(
-            "If that client misbehaves, run `{ban}` and `{purge}`."
+            "If that client misbehaves, run `{ban}`{and_purge}."
         ));
     }
     if let Some(user) = user {
         let revoke = with_name(&command("user revoke")?, user, "--purge");
-        sentences.push(if client.is_some() {
+        sentences.push(if publisher.client_id.is_some() {
             format!("To end its login for all clients, run `{revoke}`.")
         } else {
-            format!("If that user misbehaves, run `{revoke}`.")
+            format!("If that user misbehaves, `{revoke}` ends its login for all clients.")
         });
     }
-    Some(sentences.join(" "))
+    (!sentences.is_empty()).then(|| sentences.join(" "))
 }
 
-/// `None` if no options select the publisher's messages.
+/// `None` if no options select only the publisher's messages.
 fn selecting_options(publisher: &Publisher, naming: Naming<'_>) -> Option<String> {
+    if has_cut_name(publisher) {
+        return None;
+    }
     let mut options = Vec::new();
-    if let Some(user) = whole_name(publisher.principal.as_deref()) {
+    if let Some(user) = &publisher.principal {
         options.push(format!("--user {}", shell_word(&naming.show(user))));
     }
-    if let Some(client) = whole_name(publisher.client_id.as_deref()) {
+    if let Some(client) = &publisher.client_id {
         options.push(format!("--client {}", shell_word(&naming.show(client))));
     }
     (!options.is_empty()).then(|| options.join(" "))
 }
 
+fn has_cut_name(publisher: &Publisher) -> bool {
+    let mut names = publisher.principal.iter().chain(&publisher.client_id);
+    names.any(|name| whole_name(Some(name.as_str())).is_none())
+}
+
+/// A command with a cut name would miss the publisher.
 fn whole_name(name: Option<&str>) -> Option<&str> {
-    name.filter(|name| name.len() <= MAX_COMMAND_NAME_BYTES)
+    name.filter(|name| name.len() <= MAX_PUBLISHER_NAME_BYTES)
 }
 
 /// A name that starts with `-` must follow `--`, or it would be taken for an option.
@@ -283,7 +302,16 @@ mod tests {
         );
         let description = share_of(None, Some("`id`\u{1b}")).description;
         assert!(!description.contains(['`', '\u{1b}']), "{description}");
-        let cut = "x".repeat(256);
+        let cut = "x".repeat(MAX_PUBLISHER_NAME_BYTES + 1);
+        let publisher = Publisher {
+            principal: Some("fleet".to_owned()),
+            client_id: Some(cut.clone()),
+        };
+        let naming = Naming {
+            tenants: &Tenants::default(),
+            viewer: TenantId::DEFAULT,
+        };
+        assert_eq!(selecting_options(&publisher, naming), None);
         assert_eq!(
             commands(Some("fleet"), Some(&cut)),
             ["quorate user revoke fleet --purge"]
