@@ -4,9 +4,6 @@ use std::fmt;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Longer names are cut, because every view holds them.
-const MAX_NAME_BYTES: usize = 256;
-
 /// A principal, one of its clients, or an anonymous client. Without either name, it stands for the
 /// broker and the admin API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -110,16 +107,6 @@ fn combine_holdings(usages: &[&ObjectUsage], part: Part) -> Vec<Holding> {
 
 impl Holding {
     pub const MAX_REPORTED: usize = 3;
-}
-
-impl Publisher {
-    pub fn new(principal: Option<&str>, client_id: Option<&str>) -> Self {
-        let shorten = |name: &str| name[..name.floor_char_boundary(MAX_NAME_BYTES)].to_owned();
-        Self {
-            principal: principal.map(shorten),
-            client_id: client_id.map(shorten),
-        }
-    }
 }
 
 impl fmt::Display for Publisher {
