@@ -6,8 +6,9 @@ import subprocess
 
 import pysparkplug as sp
 import pytest
+from paho.mqtt import publish
 
-from quorate_e2e.cluster import local_cluster, wait_until
+from quorate_e2e.cluster import HOST, local_cluster, wait_until
 from quorate_e2e.connectors import CommandFailed, Connector, execute
 from quorate_e2e.rig import Rig, payloads, stream_messages
 from quorate_e2e.servers import InfluxDb, Mosquitto, Postgres
@@ -548,6 +549,59 @@ def test_republishing_sink_has_its_own_user(rig):
     rig.deliver(sink, "[1, 2, 3]")
     assert [message.topic for message in subscriber.receive(2)] == ["out/1", "out/3"]
     rig.assert_dead_letters(sink, f"element 2: the user `sink:{sink.name}` may not publish")
+
+
+def test_full_queue_behind_a_republishing_sink_holds_up_only_the_refused_publisher(rig):
+    node = rig.other_node()
+    rig = Rig(node, rig.cleanup)
+    node.cli("queue", "create", "jobs", "--topic=out/in/jobs", "--max-bytes=20KB")
+    sink = rig.sink("cluster://local", topic="in/#", topic_template="out/${topic}")
+    subscriber = rig.subscriber("out/in/other")
+    rig.publisher.publish("in/jobs", "x" * 25_000)
+    wait_until("the queue refuses", lambda: "is full" in node.cli("cluster", "alarms"))
+    sink.run("pause")
+    rig.publisher.publish("in/jobs", "refused")
+    rig.publisher.publish("in/other", "behind the refused one")
+    rig.client().publish("in/other", "bystander")
+    sink.run("resume")
+    assert payloads(subscriber.receive(1)) == [b"bystander"]
+    node.cli("queue", "delete", "jobs", "--yes")
+    assert payloads(subscriber.receive(1)) == [b"behind the refused one"]
+    sink.wait_drained()
+    rig.assert_dead_letters(sink)
+
+
+def test_flood_through_a_republishing_sink_evicts_only_its_own_copies(rig):
+    node = rig.other_node()
+    rig = Rig(node, rig.cleanup)
+    node.cli("stream", "create", "copies", "--topic=out/#", "--max-bytes=100KB")
+    sink = rig.sink("cluster://local", topic="in/#", topic_template="out/${topic}")
+    rig.client().publish("in/bystander", "kept")
+    sink.wait_drained()
+    rig.publisher.publish("in/flood", *["x" * 10_000] * 30)
+    sink.wait_drained()
+    wait_until("the stream is cut", lambda: len(stream_messages(node, "copies")) < 15)
+    assert stream_messages(node, "copies")[0]["topic"] == "out/in/bystander"
+
+
+def test_purge_of_a_user_clears_its_republished_retained_messages(rig):
+    node = rig.other_node()
+    rig = Rig(node, rig.cleanup)
+    sinks = [
+        rig.sink("cluster://local", topic=f"{source}/#", topic_template=f"{target}/${{topic}}")
+        for source, target in [("in", "out"), ("out", "again")]
+    ]
+    for user in ["bystander", "thief"]:
+        add_user = node.command("user", "add", user, "--password-stdin")
+        subprocess.run(add_user, input="secret", capture_output=True, text=True, check=True)
+        login = {"username": user, "password": "secret"}
+        publish.single(f"in/{user}", "x", 1, True, HOST, node.mqtt_port, auth=login)
+    for sink in sinks:
+        sink.wait_drained()
+    wait_until("all are retained", lambda: "again/out/in/thief" in node.cli("retained", "list"))
+    node.cli("user", "revoke", "thief", "--purge", "--yes")
+    retained = node.cli("retained", "list")
+    assert (retained.count("bystander"), retained.count("thief")) == (3, 0)
 
 
 def test_republishing_sink_that_lags_retains_the_newest_message(rig):
