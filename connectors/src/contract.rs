@@ -112,6 +112,9 @@ pub enum Fault {
     Stalled,
     /// The target asks for fewer requests, as with HTTP 429.
     Overloaded,
+    /// The target has no room for the messages of some publishers, as with a full queue. The sink
+    /// has tried every publisher of the request, and settled the messages of the others.
+    Full,
     /// No message is at fault, as with a refused connection or login.
     Unavailable,
 }

@@ -6,7 +6,7 @@ use quorate_mqtt::codec::parse_properties;
 use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
 
-use crate::contract::{Incoming, IncomingMessage, Unavailable};
+use crate::contract::{Fault, Incoming, IncomingMessage, SendError, Unavailable};
 use crate::local_broker::LocalBroker;
 
 pub(crate) struct Publisher<'a> {
@@ -42,15 +42,16 @@ impl<'a> Publisher<'a> {
     }
 
     pub(crate) async fn step(&mut self, batch: &[&Incoming]) -> Result<Step, Unavailable> {
-        self.step_for(batch, &[]).await
+        let step = self.step_for(batch, &[]).await;
+        step.map_err(|error| Unavailable::new(error.reason))
     }
 
-    /// `owners` is as in [`LocalBroker::publish`].
+    /// `owners` is as in [`LocalBroker::publish`]. An error is about the first message.
     pub(crate) async fn step_for(
         &mut self,
         batch: &[&Incoming],
         owners: &[RetainedOwner],
-    ) -> Result<Step, Unavailable> {
+    ) -> Result<Step, SendError> {
         assert!(!batch.is_empty(), "there is nothing to publish");
         let mut messages = Vec::new();
         for incoming in batch.iter().take(self.window) {
@@ -92,13 +93,16 @@ impl<'a> Publisher<'a> {
         }
     }
 
-    fn classify(&self, reason: ReasonCode, topic: &str) -> Result<Step, Unavailable> {
+    fn classify(&self, reason: ReasonCode, topic: &str) -> Result<Step, SendError> {
+        let temporary = |fault| {
+            let text = format!("Quorate cannot take the messages now: {reason}");
+            SendError::new(fault, text)
+        };
         match reason {
-            ReasonCode::ServerBusy | ReasonCode::ServerUnavailable | ReasonCode::QuotaExceeded => {
-                Err(Unavailable::new(format!(
-                    "Quorate cannot take the messages now: {reason}"
-                )))
+            ReasonCode::ServerBusy | ReasonCode::ServerUnavailable => {
+                Err(temporary(Fault::Unavailable))
             }
+            ReasonCode::QuotaExceeded => Err(temporary(Fault::Full)),
             ReasonCode::NotAuthorized => Ok(Step::Rejected(format!(
                 "the user `{}` may not publish to {topic:?}",
                 plain(&self.principal)

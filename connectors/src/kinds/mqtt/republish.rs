@@ -16,7 +16,7 @@ use super::sink::{Destination, Shape, keeps_retain};
 use super::{BODY, RETAIN, TOPIC};
 use crate::contract::{
     Attempt, Delivery, Encoded, Fault, Incoming, IncomingMessage, Kind, Limits, Open, OpenedSink,
-    Order, Outcome, Sending, Sink, Unavailable, encode_all,
+    Order, Outcome, SendError, Sending, Sink, Unavailable, encode_all,
 };
 use crate::loop_guard::LoopGuard;
 use crate::message::Message;
@@ -167,13 +167,25 @@ impl Sink for RepublishSink<'_> {
             };
             let mut publisher = Publisher::new(&**broker, context.sink_principal());
             let mut encoded = encode_all(request, |delivery| self.encode(delivery));
+            let mut refusal = None;
             let mut done = 0;
             while done < encoded.len() {
                 let count = publisher.window().min(encoded.len() - done);
                 let batch = &mut encoded[done..done + count];
-                done += self.step(&mut publisher, batch).await?;
+                match self.step(&mut publisher, batch).await {
+                    Ok(count) => done += count,
+                    Err(error) if error.fault == Fault::Full => {
+                        // Its later messages must not overtake this one, but all others may.
+                        let refused = encoded[done].0.message.publisher();
+                        encoded.drain(..done);
+                        encoded.retain(|(delivery, _)| delivery.message.publisher() != refused);
+                        done = 0;
+                        refusal = Some(error);
+                    }
+                    Err(error) => return Err(error),
+                }
             }
-            Ok(())
+            refusal.map_or(Ok(()), Err)
         })
     }
 }
@@ -184,7 +196,7 @@ impl RepublishSink<'_> {
         &self,
         publisher: &mut Publisher<'_>,
         batch: &mut [Encoded<'_, Incoming>],
-    ) -> Result<usize, Unavailable> {
+    ) -> Result<usize, SendError> {
         // Other requests run between two steps, so RETAIN is decided just before each.
         for (delivery, incoming) in batch.iter_mut() {
             if let Incoming::Message(message) = incoming

@@ -5,7 +5,7 @@
 //! remembers which of its outputs the target has accepted, so that its retries make progress.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use super::effort::Effort;
 use super::outcomes::publisher;
 use super::reader::SinkReader;
 use super::scheduler::Response;
-use super::window::Loaded;
+use super::window::{LaneKey, Loaded};
 use crate::contract::{Delivery, Fault, Outcome, SendError, Sink};
 use crate::kinds::passes_clears;
 use crate::message::Message;
@@ -237,15 +237,19 @@ struct Attempt<'m> {
     queues: Vec<VecDeque<Delivery<'m>>>,
     /// How many outputs have gone to the target, including repeated ones.
     sent: usize,
+    /// The lanes for which the target has had no room. They send nothing more.
+    refused: BTreeSet<LaneKey>,
 }
 
 impl<'m> Attempt<'m> {
-    /// Stops at the first error, so that no output overtakes one that has failed.
+    /// Stops at the first error, so that no output overtakes one that has failed. [`Fault::Full`]
+    /// stops only the refused lanes.
     async fn run(&mut self, sink: &dyn Sink, limit: Duration) -> Option<SendError> {
         let edition = self.evaluator.settings.edition(self.messages[0].edition);
         let fans_out = edition.rule.as_ref().is_some_and(Rule::is_foreach);
         let mut max_outputs = usize::MAX;
         let mut rejected_chunks = 0;
+        let mut refusal = None;
         loop {
             // Otherwise the scheduler has applied the limits.
             let mut limits = ChunkLimits {
@@ -263,7 +267,7 @@ impl<'m> Attempt<'m> {
             }
             let chunk = self.next_chunk(limits).await;
             if chunk.is_empty() {
-                return None;
+                return refusal;
             }
             if fans_out {
                 let sizes = chunk
@@ -278,6 +282,16 @@ impl<'m> Attempt<'m> {
                 max_outputs = max_outputs.saturating_mul(2);
                 continue;
             };
+            if error.fault == Fault::Full {
+                for (index, delivery) in &chunk {
+                    if !delivery.is_settled() {
+                        self.refused.insert(self.messages[*index].lane);
+                    }
+                }
+                self.settle(chunk);
+                refusal = Some(error);
+                continue;
+            }
             // The scheduler finds the bad message, and this the bad outputs, so the others get through.
             rejected_chunks += 1;
             let may_isolate = fans_out
@@ -312,6 +326,13 @@ impl<'m> Attempt<'m> {
             let is_full = chunk.len() + passed >= limits.outputs || bytes >= limits.bytes;
             if is_full || output_bytes >= MAX_OUTPUT_BYTES {
                 break;
+            }
+            if self.refused.contains(&loaded.lane) {
+                match self.queues.get_mut(index) {
+                    Some(queue) => *queue = VecDeque::new(),
+                    None => self.queues.push(VecDeque::new()),
+                }
+                continue;
             }
             if index == self.queues.len() {
                 self.evaluator.effort.proceed().await;
@@ -429,6 +450,7 @@ pub(super) async fn send(
         tallies,
         queues: Vec::new(),
         sent: 0,
+        refused: BTreeSet::new(),
     };
     let error = attempt.run(sink, limit).await;
     let tallies = std::mem::take(&mut attempt.tallies);

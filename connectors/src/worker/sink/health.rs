@@ -253,7 +253,7 @@ impl Health {
         // A quiet sink has no success between every two attempts.
         let seems_to_work = self.newest_success > first && !self.is_failing();
         // What the target has blamed on itself says nothing about another kind of failure.
-        if let Some(earlier @ (Fault::Overloaded | Fault::Unavailable)) =
+        if let Some(earlier @ (Fault::Overloaded | Fault::Full | Fault::Unavailable)) =
             history.fault.replace(fault)
             && earlier != fault
         {
@@ -355,7 +355,7 @@ impl Health {
             _ if !error.retry_after.is_zero() => false,
             Fault::Ambiguous | Fault::Stalled => history.strikes >= needed,
             Fault::Overloaded => history.strikes >= OVERLOAD_PATIENCE * needed,
-            Fault::Unavailable => false,
+            Fault::Full | Fault::Unavailable => false,
         }
     }
 
@@ -382,7 +382,7 @@ impl Health {
         let Some(streak) = &self.streak else {
             return false;
         };
-        if error.fault == Fault::Unavailable || !error.retry_after.is_zero() {
+        if matches!(error.fault, Fault::Full | Fault::Unavailable) || !error.retry_after.is_zero() {
             return false;
         }
         let mut needed = self.max_attempts;
@@ -432,7 +432,7 @@ impl Health {
 const fn forbids_bypass(fault: Fault) -> bool {
     matches!(
         fault,
-        Fault::Stalled | Fault::Overloaded | Fault::Unavailable
+        Fault::Stalled | Fault::Overloaded | Fault::Full | Fault::Unavailable
     )
 }
 

@@ -675,7 +675,9 @@ impl Scheduler {
         let is_single = request.messages.len() == 1;
         let may_be_one_message = match error.fault {
             Fault::Rejected | Fault::Invalid | Fault::Ambiguous | Fault::Stalled => true,
-            Fault::Overloaded | Fault::Unavailable => history.strikes >= SPLIT_STRIKES,
+            Fault::Overloaded | Fault::Full | Fault::Unavailable => {
+                history.strikes >= SPLIT_STRIKES
+            }
         };
         if may_be_one_message && !is_single {
             // A publisher that fails by itself has delayed no other.

@@ -1001,6 +1001,7 @@ async fn closed_partition_gives_up_bad_messages_although_none_succeeds() {
 async fn closed_partition_waits_for_the_end_of_an_outage() {
     for (fault, publishers, seconds) in [
         (Fault::Unavailable, 3, 3_600),
+        (Fault::Full, 3, 3_600),
         (Fault::Overloaded, 3, 60),
         (Fault::Ambiguous, 500, 600),
     ] {
