@@ -44,7 +44,7 @@ pub use contract::{
     Opener, Order, Outcome, PresenceRow, PresenceTable, SendError, Sending, Sink, Source,
     Unavailable,
 };
-pub use kinds::{KINDS, NetworkOpener, REPUBLISH_URL, SPARKPLUG_CERTIFICATES};
+pub use kinds::{KINDS, NetworkOpener, REPUBLISH_URL, SPARKPLUG_CERTIFICATES, original_client};
 pub use local_broker::LocalBroker;
 pub use message::{Message, captured_filters};
 pub use payload_decoder::PayloadDecoder;

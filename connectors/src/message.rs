@@ -8,7 +8,7 @@ use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::Timestamp;
 use quorate_model::message_log::{FetchedMessage, Record};
 use quorate_model::session::event::{CONNECTED_PATTERN, DISCONNECTED_PATTERN};
-use quorate_model::stable_hash::ClientHash;
+use quorate_model::stable_hash::{AddressHash, ClientHash};
 use quorate_model::tenant::{TenantId, plain};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::codec::parse_properties;
@@ -91,6 +91,8 @@ pub struct Message<'a> {
     pub tenant: Cow<'a, str>,
     is_client_event: bool,
     pub record: Record<'a>,
+    /// That of its author.
+    pub(crate) address: AddressHash,
     /// When it was stored, in Unix milliseconds.
     pub(crate) received_ms: u64,
     /// Shared by the outputs of `FOREACH`, so that the payload is not parsed for each. It also
@@ -107,12 +109,17 @@ impl<'a> Message<'a> {
         let record = Record::decode(stored.body)?;
         let received = clock.to_wall(stored.time);
         let tenant = name_of(TenantId::of(stored.topic), tenants);
+        let address = Record::address_of(stored.body);
         if let Some(id) = MessageId::inherited(stored, &record) {
-            return Some(Self::new(id, tenant, stored.topic, record, received));
+            return Some(Self {
+                address,
+                ..Self::new(id, tenant, stored.topic, record, received)
+            });
         }
         let id = MessageId::local(stored);
         Some(Self {
             bridged_id: id.with_time(received),
+            address,
             ..Self::new(id, tenant, stored.topic, record, received)
         })
     }
@@ -137,6 +144,7 @@ impl<'a> Message<'a> {
             tenant,
             is_client_event,
             record,
+            address: AddressHash::default(),
             received_ms: received.get(),
             render_cache: Mutex::default(),
         }

@@ -1,8 +1,8 @@
 //! Publishes a connector's messages into this cluster in order, and finds those that Quorate rejects.
 
-use quorate_model::retained::RetainedOwner;
 use quorate_model::tenant::{TenantId, is_qualified, plain};
 use quorate_mqtt::codec::parse_properties;
+use quorate_mqtt::message::Attribution;
 use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
 
@@ -46,11 +46,11 @@ impl<'a> Publisher<'a> {
         step.map_err(|error| Unavailable::new(error.reason))
     }
 
-    /// `owners` is as in [`LocalBroker::publish`]. An error is about the first message.
+    /// `attributions` is as in [`LocalBroker::publish`]. An error is about the first message.
     pub(crate) async fn step_for(
         &mut self,
         batch: &[&Incoming],
-        owners: &[RetainedOwner],
+        attributions: &[Attribution],
     ) -> Result<Step, SendError> {
         assert!(!batch.is_empty(), "there is nothing to publish");
         let mut messages = Vec::new();
@@ -75,10 +75,10 @@ impl<'a> Publisher<'a> {
         for ((message, topic), buffer) in messages.iter().zip(&topics).zip(&mut buffers) {
             publications.push(publication(message, topic, buffer));
         }
-        let owners = &owners[..owners.len().min(publications.len())];
+        let attributions = &attributions[..attributions.len().min(publications.len())];
         match self
             .broker
-            .publish(&self.principal, &publications, owners)
+            .publish(&self.principal, &publications, attributions)
             .await
         {
             Ok(()) => {

@@ -5,8 +5,9 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_model::retained::QoS;
-use quorate_model::stable_hash::ClientHash;
+use quorate_model::retained::{QoS, RetainedOwner};
+use quorate_model::session::client_id::ClientId;
+use quorate_model::stable_hash::{AddressHash, ClientHash};
 
 use crate::time::MonotonicTime;
 use crate::version::Version;
@@ -14,6 +15,17 @@ use crate::version::Version;
 /// Identifies a session on this node. Numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionNumber(pub u64);
+
+/// On whose behalf a sink republishes a message. It decides the order of messages and who pays for
+/// their space, and grants no rights.
+#[derive(Clone, Debug)]
+pub struct Attribution {
+    /// Stands for the original publisher among the clients of the sink's user.
+    pub client: ClientId,
+    /// That of the original publisher.
+    pub address: AddressHash,
+    pub retained_owner: RetainedOwner,
+}
 
 /// A message's attributes other than its topic, properties and payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

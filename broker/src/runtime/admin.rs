@@ -14,7 +14,7 @@ use quorate_listener::{Expiry, ReloadableTls};
 use quorate_model::access::{Coverage, UserName, WillAuthor};
 use quorate_model::ids::{Epoch, NodeId, ObjectId, TenantId, Timestamp};
 use quorate_model::object::ObjectFilter;
-use quorate_model::retained::{QoS, RetainedOwner};
+use quorate_model::retained::QoS;
 use quorate_model::session::Subscription;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::event::DisconnectCause;
@@ -25,7 +25,7 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use quorate_model::topic::reserved::reserved_prefix;
 use quorate_mqtt::codec::write_properties;
-use quorate_mqtt::message::{Message, MessageMeta};
+use quorate_mqtt::message::{Attribution, Message, MessageMeta};
 use quorate_mqtt::packet::{Publication, PublishProperties};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{NegotiatedLimits, PendingMessage};
@@ -480,12 +480,12 @@ impl BrokerAdmin {
     /// Publishes the messages in order, as a client whose ID and user name are `principal`. Completes
     /// when their PUBACKs would be sent, or fails with the index of the first that is refused.
     /// The principal and the topics are stored names of one tenant. A message that has an entry
-    /// in `owners` counts against the retained quotas of that client instead.
+    /// in `attributions` is authorised in the same way, but stored as that says.
     pub async fn publish_as(
         &self,
         principal: &str,
         messages: &[Publication<'_>],
-        owners: &[RetainedOwner],
+        attributions: &[Attribution],
     ) -> Result<(), (usize, ReasonCode)> {
         let invalid_principal = (0, ReasonCode::NotAuthorized);
         let client = ClientId::stored(principal).map_err(|_| invalid_principal)?;
@@ -503,7 +503,7 @@ impl BrokerAdmin {
         let mut results = Vec::with_capacity(messages.len());
         let mut outcome = Ok(());
         for (index, message) in messages.iter().enumerate() {
-            match self.submit_for_source(message, &source, owners.get(index)) {
+            match self.submit_for_source(message, &source, attributions.get(index)) {
                 Ok(result) => results.push(result),
                 Err(reason) => {
                     outcome = Err((index, reason));
@@ -522,7 +522,7 @@ impl BrokerAdmin {
         &self,
         message: &Publication<'_>,
         source: &Arc<SourceBatch>,
-        retained_owner: Option<&RetainedOwner>,
+        attribution: Option<&Attribution>,
     ) -> Result<PublishResult, ReasonCode> {
         // The topic may derive from a payload, so its prefix is not trusted.
         let topic = TopicName::in_tenant(source.client.tenant(), tenant::plain(message.topic));
@@ -537,7 +537,7 @@ impl BrokerAdmin {
             &message.properties,
             message.payload,
             Some(Arc::clone(source)),
-            retained_owner.cloned(),
+            attribution.cloned(),
         )
     }
 
@@ -549,7 +549,7 @@ impl BrokerAdmin {
         properties: &PublishProperties<'_>,
         payload: &[u8],
         source: Option<Arc<SourceBatch>>,
-        retained_owner: Option<RetainedOwner>,
+        attribution: Option<Attribution>,
     ) -> Result<PublishResult, ReasonCode> {
         let shared = &self.0;
         let plain = topic.plain();
@@ -576,9 +576,13 @@ impl BrokerAdmin {
         }
         let expiry = |seconds| shared.clock.now().plus_seconds(seconds);
         let expires = properties.expiry_s.map_or(MonotonicTime::NEVER, expiry);
-        let publisher = source
+        let sender = source
             .as_ref()
             .map(|source| ClientHash::from_client(&source.client));
+        let publisher = match &attribution {
+            Some(attribution) => Some(ClientHash::from_client(&attribution.client)),
+            None => sender,
+        };
         let meta = MessageMeta {
             qos,
             retain,
@@ -588,13 +592,13 @@ impl BrokerAdmin {
         let message = Arc::new(Message::new(meta, topic.as_str(), &encoded, payload));
         let size = message.memory_size();
         let (reply, result) = oneshot::channel();
-        // Each publisher always uses the same reactor, so that its messages stay in order.
-        let reactor = publisher.map_or(0, |hash| hash.0 as usize % shared.mailboxes.len());
+        // Each sender always uses the same reactor, so that its messages stay in order.
+        let reactor = sender.map_or(0, |hash| hash.0 as usize % shared.mailboxes.len());
         let event = ReactorEvent::Publish(PublishRequest {
             message,
             reply,
             source,
-            retained_owner: retained_owner.map(Box::new),
+            attribution: attribution.map(Box::new),
         });
         shared.mailboxes[reactor].push_with_size(event, size);
         Ok(result)

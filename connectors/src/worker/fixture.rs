@@ -14,9 +14,10 @@ use quorate_model::message_log::{
     Addressees, Author, FetchedMessage, LoggedFor, MessageBatchWriter, Record,
 };
 use quorate_model::object::ConnectorState;
-use quorate_model::retained::{QoS, RetainedOwner};
+use quorate_model::retained::QoS;
 use quorate_model::stable_hash::{AddressHash, ClientHash};
 use quorate_model::state::view::ClusterView;
+use quorate_mqtt::message::Attribution;
 use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
 use tokio::task::JoinHandle;
@@ -235,7 +236,7 @@ impl LocalBroker for MemoryHost {
         &'a self,
         _: &'a str,
         _: &'a [Publication<'a>],
-        _: &'a [RetainedOwner],
+        _: &'a [Attribution],
     ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>> {
         unreachable!("these tests have no source")
     }

@@ -172,8 +172,10 @@ async fn loss(node: &LocalNode, name: &UserName) -> Result<Loss, Problem> {
 async fn purge(node: &LocalNode, caller: &Caller, name: &UserName) -> Result<Purged, Problem> {
     let deletion = async {
         let sessions = drop_sessions(node, name).await?;
-        let retained = clear_retained(node, name).await?;
+        let mut retained = clear_retained(node, name).await?;
         let stored = resolve_stored(node, name, BulkAction::Purge).await?;
+        // A sink may have republished more until its backlog was purged.
+        retained += clear_retained(node, name).await?;
         Ok::<_, Problem>(Purged {
             sessions,
             retained,

@@ -7,10 +7,10 @@ use quorate_connectors::{BirthStore, ClientDirectory, Host, LocalBroker, Unavail
 use quorate_model::ids::{ObjectId, TenantId, Timestamp};
 use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::object::ConnectorState;
-use quorate_model::retained::RetainedOwner;
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
+use quorate_mqtt::message::Attribution;
 use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_transport::KnownPeer;
@@ -47,7 +47,7 @@ pub trait NodeServices: Send + Sync + 'static {
         &'a self,
         principal: &'a str,
         messages: &'a [Publication<'a>],
-        owners: &'a [RetainedOwner],
+        attributions: &'a [Attribution],
     ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>>;
 }
 
@@ -133,10 +133,13 @@ impl LocalBroker for ConnectorHost {
         &'a self,
         principal: &'a str,
         messages: &'a [Publication<'a>],
-        owners: &'a [RetainedOwner],
+        attributions: &'a [Attribution],
     ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>> {
         Box::pin(async move {
-            let result = self.services.publish(principal, messages, owners).await;
+            let result = self
+                .services
+                .publish(principal, messages, attributions)
+                .await;
             result.map_err(|(index, reason)| {
                 let tenant = TenantId::of(principal);
                 let mut is_active = tenant.is_default();

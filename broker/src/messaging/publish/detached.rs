@@ -13,11 +13,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_model::ids::{NodeId, Offset};
-use quorate_model::retained::RetainedOwner;
 use quorate_model::session::will::WillKind;
 use quorate_model::state::reply::{Rejection, Reply};
 use quorate_model::tenant::{self, TenantId};
-use quorate_mqtt::message::{Message, MessageRef};
+use quorate_mqtt::message::{Attribution, Message, MessageRef};
 use quorate_mqtt::reason::ReasonCode;
 
 use super::plan::{Plan, Refusal, RetainAction};
@@ -272,7 +271,7 @@ impl PublishHandler<'_> {
             message,
             reply,
             source,
-            retained_owner,
+            attribution,
         } = request;
         let waiter = Waiter::Request {
             reply,
@@ -280,8 +279,7 @@ impl PublishHandler<'_> {
             is_from_source: source.is_some(),
         };
         let ack_id = self.publishes.pending_acks.add(waiter, 0);
-        if let Err(reason) = self.start_request(&message, source.as_deref(), retained_owner, ack_id)
-        {
+        if let Err(reason) = self.start_request(&message, source.as_deref(), attribution, ack_id) {
             self.fail_with(ack_id, reason);
         }
         let is_refused = self.publishes.pending_acks.get_mut(ack_id).is_none();
@@ -295,7 +293,7 @@ impl PublishHandler<'_> {
         &mut self,
         message: &Arc<Message>,
         source: Option<&SourceBatch>,
-        retained_owner: Option<Box<RetainedOwner>>,
+        attribution: Option<Box<Attribution>>,
         ack_id: PendingAckId,
     ) -> Result<(), ReasonCode> {
         let follows_refusal =
@@ -307,7 +305,7 @@ impl PublishHandler<'_> {
             return Err(ReasonCode::ServerUnavailable);
         }
         // A source's message is attributed and authorised like a will.
-        let authored = source.map(|source| ClientWill {
+        let mut authored = source.map(|source| ClientWill {
             client: source.client.clone(),
             kind: WillKind::Client,
             author: Some(Box::new(source.author.clone())),
@@ -323,6 +321,12 @@ impl PublishHandler<'_> {
             }
             return Err(ReasonCode::NotAuthorized);
         }
+        // Only now, because rules and bans apply to the sink's own client ID.
+        if let Some(authored) = &mut authored
+            && let Some(attribution) = &attribution
+        {
+            authored.client = attribution.client.clone();
+        }
         let mut message = MessageRef::from_shared(message);
         let (topic, due) = self.split_delay(tenant::plain(message.topic))?;
         let stored;
@@ -337,7 +341,7 @@ impl PublishHandler<'_> {
             detached_ack: Some(ack_id),
             is_request: true,
             due,
-            retained_owner,
+            attribution,
             ..PublishOrigin::default()
         };
         self.publish(&message, &origin, authored.as_ref());

@@ -31,7 +31,7 @@ use quorate_conf::DenyAction;
 use quorate_model::access::UserName;
 use quorate_model::ids::{TenantId, Timestamp};
 use quorate_model::message_log::{Author, Record};
-use quorate_model::retained::{QoS, RetainedOwner};
+use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::WillId;
 use quorate_model::stable_hash::{AddressHash, ClientHash};
@@ -40,7 +40,7 @@ use quorate_model::state::reply::{Rejection, Reply};
 use quorate_model::tenant;
 use quorate_mqtt::codec::write_properties;
 use quorate_mqtt::limits::Limits;
-use quorate_mqtt::message::{MessageMeta, MessageRef};
+use quorate_mqtt::message::{Attribution, MessageMeta, MessageRef};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Accepted, AckToken, DeliveryLease, InboundPublish, Input};
 use quorate_mqtt::time::MonotonicTime;
@@ -148,8 +148,8 @@ struct PublishOrigin {
     is_request: bool,
     /// The message is only stored, and published at this cluster time.
     due: Option<Timestamp>,
-    /// See `PublishRequest::retained_owner`.
-    retained_owner: Option<Box<RetainedOwner>>,
+    /// Set for a republished message.
+    attribution: Option<Box<Attribution>>,
 }
 
 impl PublishOrigin {
@@ -285,7 +285,7 @@ impl PublishHandler<'_> {
             detached_ack: None,
             is_request: false,
             due,
-            retained_owner: None,
+            attribution: None,
         };
         self.publish(&message, &origin, None);
         self.publishes.properties = properties;
@@ -373,7 +373,8 @@ impl PublishHandler<'_> {
             let publisher = entry.map(|entry| entry.session.client_id());
             // The author of a delayed message may be connected to any node by now.
             let publisher = publisher.or(will_publisher).filter(|_| !origin.is_request);
-            let owner = origin.retained_owner.as_deref().cloned();
+            let attribution = origin.attribution.as_deref();
+            let owner = attribution.map(|attribution| attribution.retained_owner.clone());
             retained::retain_command(
                 shared,
                 message,

@@ -161,6 +161,9 @@ impl PublishHandler<'_> {
         origin: &PublishOrigin,
         will: Option<&ClientWill>,
     ) -> Option<AddressHash> {
+        if let Some(attribution) = &origin.attribution {
+            return Some(attribution.address);
+        }
         let address = match origin.session {
             Some(session) => self.sessions[session].access.identity().address,
             None => will?.author.as_ref()?.address,

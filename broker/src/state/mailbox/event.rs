@@ -12,12 +12,11 @@ use quorate_model::ids::{ObjectId, Offset, Revision, TenantId};
 use quorate_model::message_log::objects::{ObjectResponse, StreamBatch};
 use quorate_model::message_log::{Assignment, CatchUpBatch, MessageId, ReadDepth};
 use quorate_model::object::{ObjectShard, StreamStart};
-use quorate_model::retained::RetainedOwner;
 use quorate_model::session::client_id::ClientId;
 
 use quorate_model::state::notice::Notice;
 use quorate_model::topic::filter::TopicFilter;
-use quorate_mqtt::message::{Message, SessionNumber};
+use quorate_mqtt::message::{Attribution, Message, SessionNumber};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::GroupNumber;
 use quorate_mqtt::time::MonotonicTime;
@@ -221,8 +220,8 @@ pub(crate) struct PublishRequest {
     pub(crate) reply: PublishReply,
     /// `None` for a request of the admin API.
     pub(crate) source: Option<Arc<SourceBatch>>,
-    /// The client to charge for retaining the message, if that is not its publisher.
-    pub(crate) retained_owner: Option<Box<RetainedOwner>>,
+    /// Set for a republished message.
+    pub(crate) attribution: Option<Box<Attribution>>,
 }
 
 /// What the requests for consecutive messages of a source have in common.

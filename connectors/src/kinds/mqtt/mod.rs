@@ -3,6 +3,7 @@
 //! The sink needs no session, because it sends again whatever was not acknowledged. The source has a
 //! persistent one, in which the other broker keeps the messages until Quorate has them.
 
+pub(super) mod attribution;
 mod link;
 pub(super) mod republish;
 mod retained;

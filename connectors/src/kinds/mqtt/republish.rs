@@ -2,14 +2,14 @@
 //! and publishes like a source.
 
 use parking_lot::Mutex;
-use quorate_model::ids::TenantId;
-use quorate_model::message_log::Author;
-use quorate_model::retained::{QoS, RetainedOwner};
+use quorate_model::retained::QoS;
 use quorate_model::topic::name::TopicName;
 use quorate_model::topic::reserved::{CERTIFICATES_PREFIX, reserved_prefix};
+use quorate_mqtt::message::Attribution;
 use quorate_rules::sparkplug::Topic;
 use quorate_rules::{Escape, Rule};
 
+use super::attribution::attribute;
 use super::link::{Outgoing, seconds_until};
 use super::retained::RetainedOrder;
 use super::sink::{Destination, Shape, keeps_retain};
@@ -19,7 +19,6 @@ use crate::contract::{
     Order, Outcome, SendError, Sending, Sink, Unavailable, encode_all,
 };
 use crate::loop_guard::LoopGuard;
-use crate::message::Message;
 use crate::publisher::{Publisher, Step};
 use crate::settings::{InvalidSetting, OptionSpec, PerEdition, Settings};
 
@@ -121,20 +120,6 @@ pub(crate) fn passes_clears(edition: &Settings) -> bool {
     !topic.uses("payload") && !columns.any(|column| topic.uses(column))
 }
 
-/// A certificate counts against the retained quotas of its birth's publisher. The hash is not that
-/// of the client's own retained messages, because No Local must not withhold a certificate.
-fn certificate_owner(birth: &Message<'_>) -> RetainedOwner {
-    let tenant = TenantId::of(birth.stored_topic);
-    let plain = birth.record.author;
-    let client_id = tenant.qualify(plain.client_id.unwrap_or_default());
-    let principal = plain.principal.map(|name| tenant.qualify(name));
-    let stored = Author {
-        client_id: Some(&*client_id),
-        principal: principal.as_deref(),
-    };
-    RetainedOwner::new(stored.principal, stored.client_key())
-}
-
 fn open(settings: &Settings) -> OpenedSink<'_> {
     if settings.url.to_string() != REPUBLISH_URL {
         return Err(InvalidSetting::new(format!(
@@ -165,8 +150,12 @@ impl Sink for RepublishSink<'_> {
             let Some(broker) = &context.broker else {
                 return Err(Unavailable::new("this node has no broker").into());
             };
-            let mut publisher = Publisher::new(&**broker, context.sink_principal());
-            let mut encoded = encode_all(request, |delivery| self.encode(delivery));
+            let principal = context.sink_principal();
+            let mut encoded = encode_all(request, |delivery| {
+                let incoming = self.encode(delivery)?;
+                Ok((incoming, attribute(&principal, delivery.message)?))
+            });
+            let mut publisher = Publisher::new(&**broker, principal);
             let mut refusal = None;
             let mut done = 0;
             while done < encoded.len() {
@@ -195,10 +184,10 @@ impl RepublishSink<'_> {
     async fn step(
         &self,
         publisher: &mut Publisher<'_>,
-        batch: &mut [Encoded<'_, Incoming>],
+        batch: &mut [Encoded<'_, (Incoming, Attribution)>],
     ) -> Result<usize, SendError> {
         // Other requests run between two steps, so RETAIN is decided just before each.
-        for (delivery, incoming) in batch.iter_mut() {
+        for (delivery, (incoming, _)) in batch.iter_mut() {
             if let Incoming::Message(message) = incoming
                 && self.wants_retain(delivery)
             {
@@ -206,19 +195,18 @@ impl RepublishSink<'_> {
                 message.retain = order.on_send(&message.topic, delivery.offset);
             }
         }
-        let messages: Vec<&Incoming> = batch.iter().map(|(_, message)| message).collect();
-        let mut owners = Vec::new();
-        if matches!(self.mode, Mode::Certificates) {
-            for (delivery, _) in batch.iter() {
-                owners.push(certificate_owner(delivery.message));
-            }
+        let mut messages = Vec::with_capacity(batch.len());
+        let mut attributions = Vec::with_capacity(batch.len());
+        for (_, (incoming, attribution)) in batch.iter() {
+            messages.push(incoming);
+            attributions.push(attribution.clone());
         }
-        let step = publisher.step_for(&messages, &owners).await;
+        let step = publisher.step_for(&messages, &attributions).await;
         let mut published = 0;
         if let Ok(Step::Published(count)) = &step {
             published = *count;
         }
-        for (index, (delivery, incoming)) in batch.iter().enumerate() {
+        for (index, (delivery, (incoming, _))) in batch.iter().enumerate() {
             if let Incoming::Message(message) = incoming
                 && self.wants_retain(delivery)
             {

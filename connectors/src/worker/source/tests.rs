@@ -11,8 +11,9 @@ use quorate_model::ids::{ObjectId, Timestamp};
 use quorate_model::message_log::Record;
 use quorate_model::message_log::objects::{DeadLetter, ObjectRequest, ObjectResponse};
 use quorate_model::object::{ConnectorSpec, ConnectorState, Options};
-use quorate_model::retained::{QoS, RetainedOwner};
+use quorate_model::retained::QoS;
 use quorate_model::state::view::ClusterView;
+use quorate_mqtt::message::Attribution;
 use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
 use tokio::task::JoinHandle;
@@ -109,7 +110,7 @@ impl LocalBroker for Node {
         &'a self,
         _: &'a str,
         messages: &'a [Publication<'a>],
-        _: &'a [RetainedOwner],
+        _: &'a [Attribution],
     ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>> {
         *self.submitted.lock() += messages.len();
         for (index, message) in messages.iter().enumerate() {

@@ -4,6 +4,7 @@
 //! in backquotes, or become a further word or option of a command.
 
 use quorate_admin::api::{Entity, EntityKind, PublisherShare};
+use quorate_connectors::original_client;
 use quorate_core::MAX_PUBLISHER_NAME_BYTES;
 use quorate_model::access::Tenants;
 use quorate_model::ids::TenantId;
@@ -149,6 +150,17 @@ fn stop_remedy(publisher: &Publisher, purge: Option<&str>, naming: Naming<'_>) -
         .map(|purge| format!(" and `{purge}`"))
         .unwrap_or_default();
     if let Some((kind, name)) = user.and_then(as_connector) {
+        if let Some(original) = user
+            .zip(client)
+            .and_then(|(user, id)| original_client(user, id))
+        {
+            let subject = shell_word(&format!("client:{original}"));
+            let ban = command(&format!("ban add {subject}"))?;
+            return Some(format!(
+                "If the client whose messages that sink republishes misbehaves, run \
+                 `{ban}`{and_purge}."
+            ));
+        }
         let pause = with_name(&command(&format!("{kind} pause"))?, name, "");
         return Some(format!(
             "If that {kind} misbehaves, run `{pause}`{and_purge}."
@@ -270,6 +282,10 @@ mod tests {
         assert_eq!(
             commands(Some("source:up"), Some("source:up"))[0],
             "quorate source pause up"
+        );
+        assert_eq!(
+            commands(Some("sink:r"), Some("sink:r/fleet/a"))[0],
+            "quorate ban add client:a"
         );
         assert!(commands(None, None).is_empty());
     }

@@ -12,9 +12,9 @@ use quorate_connectors::{
 };
 use quorate_model::ids::{NodeId, ObjectId, TenantId};
 use quorate_model::object::{ConnectorState, Object, ObjectKind, Options};
-use quorate_model::retained::RetainedOwner;
 use quorate_model::state::view::ClusterView;
 use quorate_model::tenant;
+use quorate_mqtt::message::Attribution;
 use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_transport::KnownPeer;
@@ -89,7 +89,7 @@ impl NodeServices for Services {
         &'a self,
         principal: &'a str,
         messages: &'a [Publication<'a>],
-        owners: &'a [RetainedOwner],
+        attributions: &'a [Attribution],
     ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>> {
         Box::pin(async move {
             let broker = self
@@ -97,7 +97,7 @@ impl NodeServices for Services {
                 .broker
                 .admin()
                 .ok_or((0, ReasonCode::ServerUnavailable))?;
-            broker.publish_as(principal, messages, owners).await
+            broker.publish_as(principal, messages, attributions).await
         })
     }
 }

@@ -18,8 +18,8 @@ use quorate_connectors::{Attempt, Unavailable, Workers};
 use quorate_core::CoreNode;
 use quorate_model::ids::{NodeId, ObjectId};
 use quorate_model::object::{ConnectorState, ObjectKind, ObjectSpec, Overflow};
-use quorate_model::retained::RetainedOwner;
 use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::message::Attribution;
 use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_transport::{Caller, KnownPeer, Serve, Service};
@@ -140,10 +140,13 @@ impl NodeServices for Services {
         &'a self,
         principal: &'a str,
         messages: &'a [Publication<'a>],
-        owners: &'a [RetainedOwner],
+        attributions: &'a [Attribution],
     ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>> {
         Box::pin(async move {
-            let result = self.broker.publish_as(principal, messages, owners).await;
+            let result = self
+                .broker
+                .publish_as(principal, messages, attributions)
+                .await;
             let count = match result {
                 Ok(()) => messages.len(),
                 Err((first_refused, _)) => first_refused,
