@@ -7,7 +7,8 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::Packet;
+use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::version::Version;
 use serde_json::Value;
 
 use super::{cli_with_key, wait_serving};
@@ -100,6 +101,34 @@ fn restored_cluster_has_all_data_and_accepts_new_members() {
     assert!(output("user list").contains("alice"));
     assert!(output("audit list").contains("backup.restore"));
     assert!(output("config show --origin").contains("mqtt.max_inflight = 7  # cluster"));
+}
+
+/// The restored snapshot precedes the entry that forms its cluster.
+#[test]
+fn core_that_joins_a_restored_cluster_enforces_its_users() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("backup");
+    let old = Node::start_standalone(directory.path(), "old");
+    let mut add_user = quorate(&["user", "add", "alice", "--password-stdin", "--dir"]);
+    add_user.arg(&old.dir);
+    run_to_exit(add_user, "secret\n").expect_success();
+    back_up(&old, &file);
+    drop(old);
+
+    let first = Node::new(directory.path(), "first");
+    restore(&first, &file).expect_success();
+    let mut cluster = Cluster::new(vec![first.started()]);
+    cluster.add(Node::start_serving(directory.path(), "joined", Vec::new()));
+    let joined = &cluster.cores[1];
+    wait_serving(joined);
+    let is_admitted = |connect: &Connect<'_>| {
+        Client::open(joined.mqtt_address(), Version::V5).try_connect(connect) == 0
+    };
+    let mut connect = Connect::new(Version::V5, "device");
+    assert!(!is_admitted(&connect), "an anonymous client is admitted");
+    connect.user_name = Some("alice");
+    connect.password = Some(b"secret");
+    assert!(is_admitted(&connect));
 }
 
 /// The backlog spans three generations of shards, and the object shards lie between them.
