@@ -41,20 +41,30 @@ pub struct BrokerObserver {
 #[derive(Default)]
 struct LastObserved(Option<(ClusterId, Revision)>);
 
+/// How a state relates to the last one that the broker has seen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Observation {
+    /// It is older, or belongs to no cluster yet. The broker must not see it.
+    Ignored,
+    /// The broker has seen no state of this cluster. The entry that forms a cluster can follow
+    /// other data, as after a restore, so the changes of one entry are not enough.
+    First,
+    Next,
+}
+
 impl LastObserved {
-    /// Returns whether the broker should see `revision`, and records it if so. A core that restarts
-    /// within the same process replays its Raft log to the same broker, which must not be taken
-    /// back to the outdated member lists of those entries.
-    fn observe(&mut self, cluster: ClusterId, revision: Revision) -> bool {
-        let last_observed = self
-            .0
-            .filter(|(observed_cluster, _)| *observed_cluster == cluster);
-        let is_new =
-            last_observed.is_none_or(|(_, observed_revision)| revision >= observed_revision);
-        if is_new {
-            self.0 = Some((cluster, revision));
-        }
-        is_new
+    /// Records `revision` unless it is ignored. A core that restarts within the same process
+    /// replays its Raft log to the same broker, which must not be taken back to the outdated member
+    /// lists of those entries.
+    fn observe(&mut self, cluster: ClusterId, revision: Revision) -> Observation {
+        let observation = match self.0 {
+            Some((observed, _)) if observed != cluster => Observation::First,
+            Some((_, observed)) if revision < observed => return Observation::Ignored,
+            Some(_) => Observation::Next,
+            None => Observation::First,
+        };
+        self.0 = Some((cluster, revision));
+        observation
     }
 }
 
@@ -66,21 +76,31 @@ impl BrokerObserver {
         }
     }
 
-    /// Whether the broker should see this state. Always `false` before a cluster is formed.
-    fn observe(&self, state: &ClusterState) -> bool {
-        state.view().cluster().is_some_and(|cluster| {
-            self.last_observed
-                .lock()
-                .observe(cluster.id, state.revision())
-        })
+    fn observe(&self, state: &ClusterState) -> Observation {
+        let Some(cluster) = state.view().cluster() else {
+            return Observation::Ignored;
+        };
+        let mut last_observed = self.last_observed.lock();
+        last_observed.observe(cluster.id, state.revision())
+    }
+
+    fn pass_on_all(&self, view: &ClusterView) {
+        self.peers.members_changed(view);
+        self.peers.access_changed(view);
+        self.peers.catalog_changed(view);
     }
 }
 
 impl ApplyObserver for BrokerObserver {
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
-        let Some(applied) = applied.filter(|_| self.observe(state)) else {
+        let Some(applied) = applied else {
             return;
         };
+        match self.observe(state) {
+            Observation::Ignored => return,
+            Observation::First => self.pass_on_all(state.view()),
+            Observation::Next => {}
+        }
         if applied.changes.iter().any(Change::affects_members) {
             self.peers.members_changed(state.view());
         }
@@ -107,12 +127,9 @@ impl ApplyObserver for BrokerObserver {
     }
 
     fn restored(&self, state: &ClusterState) {
-        if !self.observe(state) {
-            return;
+        if self.observe(state) != Observation::Ignored {
+            self.pass_on_all(state.view());
         }
-        self.peers.members_changed(state.view());
-        self.peers.access_changed(state.view());
-        self.peers.catalog_changed(state.view());
     }
 }
 
@@ -264,6 +281,7 @@ impl Fence {
 
 #[cfg(test)]
 mod tests {
+    use super::Observation::{First, Ignored, Next};
     use super::*;
 
     #[test]
@@ -274,10 +292,10 @@ mod tests {
             let revision = Revision::new(revision);
             last_observed.observe(cluster, revision)
         };
-        assert!(observe(1, 5) && observe(1, 9));
-        assert!(!observe(1, 2) && !observe(1, 8));
+        assert_eq!([observe(1, 5), observe(1, 9)], [First, Next]);
+        assert_eq!([observe(1, 2), observe(1, 8)], [Ignored, Ignored]);
         // A snapshot may have the same revision as the last entry.
-        assert!(observe(1, 9) && observe(1, 10));
-        assert!(observe(2, 3) && !observe(2, 2));
+        assert_eq!([observe(1, 9), observe(1, 10)], [Next, Next]);
+        assert_eq!([observe(2, 3), observe(2, 2)], [First, Ignored]);
     }
 }
