@@ -161,3 +161,60 @@ fn not_generated(error: rcgen::Error) -> Problem {
     let error = format!("cannot generate a certificate: {error}");
     Problem::new(Code::Internal, error)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn self_signed(edit: impl FnOnce(&mut CertificateParams)) -> ServerCertificate {
+        let mut params = CertificateParams::new([String::from("a.example.com")]).unwrap();
+        edit(&mut params);
+        let key = KeyPair::generate().unwrap();
+        ServerCertificate {
+            chain: params.self_signed(&key).unwrap().pem(),
+            key: Secret::new(key.serialize_pem()),
+        }
+    }
+
+    #[track_caller]
+    fn assert_refused(certificate: &ServerCertificate, reason: &str) {
+        let error = certificate.validate().unwrap_err().error;
+        assert!(error.contains(reason), "{error}");
+    }
+
+    #[test]
+    fn certificate_that_every_client_rejects_is_refused() {
+        let future = self_signed(|params| params.not_before = rcgen::date_time_ymd(3000, 1, 1));
+        assert_refused(&future, "not valid before 3000");
+        let for_clients = self_signed(|params| {
+            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        });
+        assert_refused(&for_clients, "serverAuth");
+    }
+
+    #[test]
+    fn malformed_chain_or_unsupported_key_is_refused_with_its_cause() {
+        let server = self_signed(|_| {});
+        let leaf = &server.chain;
+        let ca = Authority::generate().unwrap().certificate().unwrap();
+        let with_chain = |chain: String| ServerCertificate {
+            chain,
+            key: server.key.clone(),
+        };
+        with_chain(format!("{leaf}{ca}")).validate().unwrap();
+        assert_refused(&with_chain(format!("{}{ca}", leaf.trim_end())), "new line");
+        assert_refused(&with_chain(format!("{ca}{leaf}")), "must come first");
+        assert_refused(
+            &with_chain(format!("\u{feff}{leaf}{ca}")),
+            "byte order mark",
+        );
+        assert_refused(&with_chain(ca), "another certificate");
+
+        let key = "-----BEGIN PRIVATE KEY-----\nMAA=\n-----END PRIVATE KEY-----\n";
+        let unsupported = ServerCertificate {
+            chain: leaf.clone(),
+            key: Secret::new(key),
+        };
+        assert_refused(&unsupported, "P-256");
+    }
+}

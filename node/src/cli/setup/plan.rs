@@ -426,6 +426,21 @@ mod tests {
     }
 
     #[test]
+    fn renewal_keeps_the_previous_certificate_and_key() {
+        let (_root, mut files) = installed_host();
+        set_up_first(&mut files, "a@10.0.0.1").unwrap();
+        let before = [SERVER_CERT, SERVER_KEY].map(|path| files.read(path).unwrap());
+        let name = configured_name(&files).unwrap();
+        let given = issue(&files, &name).unwrap().server;
+        // Repeating the command must not replace the copies.
+        for _ in 0..2 {
+            renewal(&mut files, Some(given.clone()), None).unwrap();
+            let copies = [SERVER_CERT, SERVER_KEY].map(|path| format!("{path}.old"));
+            assert_eq!(copies.map(|path| files.read(&path).unwrap()), before);
+        }
+    }
+
+    #[test]
     fn invitation_of_another_cluster_neither_joins_nor_renews() {
         let (_root, mut own) = installed_host();
         let (_other_root, mut other) = installed_host();

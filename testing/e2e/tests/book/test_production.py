@@ -218,6 +218,13 @@ def test_unattended_setup_can_be_repeated_and_renewed(open_site):
     assert [state_of(core), state_of(replicant)] == before
     assert_refused(core, "init other@10.0.0.1", "already set up")
 
+    core.run("cp /etc/quorate/quorate.toml good.toml")
+    core.run("printf '[mqtt]\\nmax_inflite = 5\\n' >> /etc/quorate/quorate.toml")
+    before = state_of(core)
+    assert "max_inflite" in core.run("! quorate setup renew 2>&1")
+    assert state_of(core) == before
+    core.run("cp good.toml /etc/quorate/quorate.toml")
+
     old = [served_certificate(site, host) for host in (core, replicant)]
     core.run("quorate setup renew")
     [invited] = json.loads(core.run("quorate setup invite --replicant b@10.0.0.2 --json"))
@@ -229,7 +236,8 @@ def test_unattended_setup_can_be_repeated_and_renewed(open_site):
 
     assert_remedy_closes_a_plain_listener(replicant, core)
 
-    core.run("systemctl stop quorate && rm /etc/quorate/quorate.toml")
+    core.run("systemctl stop quorate && quorate config check --config /etc/quorate/quorate.toml")
+    core.run("rm /etc/quorate/quorate.toml")
     assert_refused(core, init, "holds the data of another node", PASSWORD)
 
 
