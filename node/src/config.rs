@@ -1,10 +1,17 @@
 //! Loads the node's configuration from a file, the environment and command-line flags.
 
+use std::fs;
 use std::path::Path;
 
 use quorate_conf::{LoadedConfig, Sources};
+use toml::{Table, Value};
 
 use crate::terminal::Failure;
+
+/// Where systemd puts the service's credentials. They are there only while it runs.
+pub(crate) const CREDENTIALS: &str = "/run/credentials/quorate.service";
+/// Where systemd takes them from, under the same names.
+const CREDENTIAL_SOURCES: &str = "/etc/quorate";
 
 /// Loads and validates the configuration. `overrides` are the `--set KEY=VALUE` flags. `dir` is the
 /// `--dir` flag, a shorthand for `--set node.data_dir=..`. If both are given, `--dir` wins.
@@ -32,6 +39,54 @@ pub(crate) fn sources(
     })
 }
 
+/// Overrides that let `config_file` be checked outside the service. They replace each credential
+/// with its namesake in `staged`, or with its source if the service is stopped.
+pub(crate) fn credential_overrides(config_file: &Path, staged: Option<&Path>) -> Vec<String> {
+    let mut directories = Vec::from_iter(staged);
+    let is_running = fs::read_dir(CREDENTIALS).is_ok_and(|mut entries| entries.next().is_some());
+    if !is_running {
+        directories.push(Path::new(CREDENTIAL_SOURCES));
+    }
+    // A pipe can be read only once.
+    if !config_file.is_file() {
+        return Vec::new();
+    }
+    // Loading reports a file that is unreadable or invalid.
+    let text = fs::read_to_string(config_file).unwrap_or_default();
+    let table: Table = text.parse().unwrap_or_default();
+    overrides_in(&table, "", &directories)
+}
+
+fn overrides_in(table: &Table, prefix: &str, directories: &[&Path]) -> Vec<String> {
+    let mut overrides = Vec::new();
+    for (key, value) in table {
+        if let Value::Table(section) = value {
+            overrides.extend(overrides_in(
+                section,
+                &format!("{prefix}{key}."),
+                directories,
+            ));
+        } else if let Some(value) = relocated(value, directories) {
+            overrides.push(format!("{prefix}{key}={value}"));
+        }
+    }
+    overrides
+}
+
+/// `None` unless `value` names a credential that one of `directories` has.
+fn relocated(value: &Value, directories: &[&Path]) -> Option<Value> {
+    if let Value::Array(items) = value {
+        let replace = |item: &Value| relocated(item, directories).unwrap_or_else(|| item.clone());
+        let replaced = Vec::from_iter(items.iter().map(replace));
+        return (replaced != *items).then_some(Value::Array(replaced));
+    }
+    let (scheme, rest) = value.as_str()?.split_once(CREDENTIALS)?;
+    let name = rest.strip_prefix('/')?;
+    let mut paths = directories.iter().map(|directory| directory.join(name));
+    let path = paths.find(|path| path.exists())?;
+    Some(Value::String(format!("{scheme}{}", path.display())))
+}
+
 /// Formats `dir` as a `KEY=VALUE` override. The path is written as a quoted, escaped string, so
 /// that any quotes in it are not interpreted as TOML syntax.
 fn data_dir_override(dir: &Path) -> Result<String, Failure> {
@@ -55,6 +110,19 @@ fn environment() -> Vec<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn credentials_are_found_outside_the_service() {
+        let root = tempfile::tempdir().unwrap();
+        let file = root.path().join("quorate.toml");
+        let text = format!("[node]\nreplicant_secret = \"file://{CREDENTIALS}/test-secret\"\n");
+        fs::write(&file, text).unwrap();
+        let secret = "9f86d081884c7d659a2feaa0c55ad015";
+        fs::write(root.path().join("test-secret"), secret).unwrap();
+        assert!(load(Some(&file), &[], None).is_err());
+        let overrides = credential_overrides(&file, Some(root.path()));
+        load(Some(&file), &overrides, None).unwrap();
+    }
 
     #[test]
     fn dir_flag_overrides_set_flag() {

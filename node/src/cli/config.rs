@@ -13,7 +13,7 @@ use super::config_import;
 use super::global::GlobalArgs;
 use super::prompt::Consent;
 use crate::access_file;
-use crate::config::load;
+use crate::config::{credential_overrides, load};
 use crate::declarations_file::DeclarationsFile;
 use crate::mqtt;
 use crate::process::block_on;
@@ -28,12 +28,10 @@ pub(super) fn run(
     let dir = global.dir.as_deref();
     match command {
         ConfigCommand::Check { sources } => {
-            let loaded = load(sources.config.as_deref(), &sources.set, dir)?;
-            output.configuration_warnings(&loaded.warnings);
-            mqtt::check_files(&loaded.config)?;
-            access_file::check_strictly(&loaded.config)?;
-            watched_file::check::<DeclarationsFile>(&loaded.config)?;
-            crate::start::load_admin_tls(&loaded.config)?;
+            let file = sources.config.as_deref();
+            let mut overrides = file.map_or_else(Vec::new, |file| credential_overrides(file, None));
+            overrides.extend_from_slice(&sources.set);
+            check(&load(file, &overrides, dir)?, output)?;
             output.line("configuration ok")
         }
         ConfigCommand::Show {
@@ -84,6 +82,16 @@ pub(super) fn run(
         ConfigCommand::Import(args) => config_import::run(args, output),
         ConfigCommand::Example { kind } => output.text(&example(to_config_kind(*kind))),
     }
+}
+
+/// Prints the warnings, and checks the files that the configuration names.
+pub(super) fn check(loaded: &LoadedConfig, output: &Output) -> Result<(), Failure> {
+    output.configuration_warnings(&loaded.warnings);
+    mqtt::check_files(&loaded.config)?;
+    access_file::check_strictly(&loaded.config)?;
+    watched_file::check::<DeclarationsFile>(&loaded.config)?;
+    crate::start::load_admin_tls(&loaded.config)?;
+    Ok(())
 }
 
 /// Adds the cluster-wide values, if the node is running.

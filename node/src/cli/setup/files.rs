@@ -15,6 +15,9 @@ pub(super) const CA_CERT: &str = "/etc/quorate/server-ca.pem";
 pub(super) const CA_KEY: &str = "/etc/quorate/server-ca.key";
 pub(super) const SERVER_CERT: &str = "/etc/quorate/server.pem";
 pub(super) const SERVER_KEY: &str = "/etc/quorate/server.key";
+/// What the last renewal has replaced.
+pub(super) const OLD_SERVER_CERT: &str = "/etc/quorate/server.pem.old";
+pub(super) const OLD_SERVER_KEY: &str = "/etc/quorate/server.key.old";
 /// The names that every generated certificate has besides its host's, one per line.
 pub(super) const TLS_NAMES: &str = "/etc/quorate/tls-names";
 pub(super) const REPLICANT_SECRET: &str = "/etc/quorate/replicant-secret";

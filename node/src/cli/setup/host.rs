@@ -11,9 +11,10 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::zone::Zone;
 use toml::Value;
 
+use crate::config::CREDENTIALS;
+
 pub(super) const MQTT_PORT: u16 = 8883;
 const ADMIN_PORT: u16 = 18083;
-const CREDENTIALS: &str = "/run/credentials/quorate.service";
 
 /// `NAME@HOST[,ZONE]`
 #[derive(Clone, Debug)]

@@ -12,7 +12,7 @@ mod plan;
 mod service;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use quorate_admin::api::{
@@ -27,15 +27,19 @@ use quorate_model::cluster::node_name::NodeName;
 use serde::Serialize;
 
 use self::certificates::{ServerCertificate, parse_tls_name};
-use self::files::{CA_CERT, CA_KEY, CONFIG, Files, INVITATIONS, REPLICANT_SECRET, Readers};
+use self::files::{
+    CA_CERT, CA_KEY, CONFIG, Files, INVITATIONS, REPLICANT_SECRET, Readers, SERVER_CERT,
+    SERVER_KEY, TLS_NAMES,
+};
 use self::host::{Host, MQTT_PORT, NodeSettings};
 use self::invitation::{Admission, INVITE_HINT, Invitation, read_input};
 use self::plan::HostState;
 use super::global::{GlobalArgs, SERVICE_DATA_DIR};
 use super::progress::wait_for_operation;
-use super::prompt::read_password;
+use super::prompt::{ask, read_password};
 use crate::admin::check_operator_password;
-use crate::terminal::{Failure, Output};
+use crate::config::{credential_overrides, load};
+use crate::terminal::{Failure, Output, one_line};
 
 const TOKEN_LIFETIME_SECONDS: u64 = 24 * 60 * 60;
 
@@ -65,6 +69,9 @@ pub(super) enum SetupCommand {
         invitation: Option<PathBuf>,
         #[command(flatten)]
         certificate: CertificateArgs,
+        /// Do not ask for confirmation if a name is dropped or the CA changes
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 
@@ -160,18 +167,63 @@ pub(super) async fn run(
         SetupCommand::Renew {
             invitation,
             certificate,
+            yes,
         } => {
             let text = invitation.as_deref().map(read_input).transpose()?;
             let invitation = text.as_deref().map(Invitation::parse).transpose()?;
-            let given = certificate.read()?;
-            service::require()?;
-            plan::renewal(&mut files, given, invitation)?;
-            files.write()?;
-            service::restart()?;
-            service::wait_until_ready(output).await?;
-            output.line("renewed the certificate and restarted the node")
+            renew(&mut files, certificate.read()?, invitation, yes, output).await
         }
     }
+}
+
+async fn renew(
+    files: &mut Files,
+    given: Option<ServerCertificate>,
+    invitation: Option<Invitation>,
+    yes: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    service::require()?;
+    let is_generated = given.is_none();
+    let risks = plan::renewal(files, given, invitation)?;
+    check_next_start(files, output).inspect_err(|_| {
+        output.note(&format!(
+            "the node would not start with {CONFIG}; nothing was changed"
+        ));
+    })?;
+    for risk in &risks {
+        output.warning(&one_line(risk));
+    }
+    if !risks.is_empty() && !yes {
+        if is_generated {
+            output.hint(&format!(
+                "a generated certificate gets its names from {TLS_NAMES} on the issuing host; to \
+                 use your own, pass --cert and --key"
+            ));
+        }
+        ask("Clients may be unable to connect. Replace the certificate?")?;
+    }
+    files.write()?;
+    service::restart()?;
+    service::wait_until_ready(output).await?;
+    output.line("renewed the certificate and restarted the node")
+}
+
+/// Checks the configuration with the new certificate, so that a damaged one can be replaced.
+fn check_next_start(files: &Files, output: &Output) -> Result<(), Failure> {
+    let root = tempfile::tempdir();
+    let root = root.map_err(|error| {
+        Failure::internal(format!("cannot create a temporary directory: {error}"))
+    })?;
+    let mut staged = Files::new(root.path());
+    for (name, path) in [("server.pem", SERVER_CERT), ("server.key", SERVER_KEY)] {
+        staged.replace(name, &files.read(path)?.unwrap_or_default(), Readers::Root);
+    }
+    staged.write()?;
+    let file = Path::new(CONFIG);
+    let overrides = credential_overrides(file, Some(root.path()));
+    let loaded = load(Some(file), &overrides, Some(Path::new(SERVICE_DATA_DIR)))?;
+    super::config::check(&loaded, output)
 }
 
 async fn init(files: &mut Files, mut args: InitArgs, output: &Output) -> Result<(), Failure> {

@@ -11,8 +11,8 @@ use toml::{Table, Value};
 
 use super::certificates::{Authority, ServerCertificate};
 use super::files::{
-    CA_CERT, CA_KEY, CONFIG, DROP_IN, Files, OLD_CONFIG, REPLICANT_SECRET, Readers, SERVER_CERT,
-    SERVER_KEY, TLS_NAMES,
+    CA_CERT, CA_KEY, CONFIG, DROP_IN, Files, OLD_CONFIG, OLD_SERVER_CERT, OLD_SERVER_KEY,
+    REPLICANT_SECRET, Readers, SERVER_CERT, SERVER_KEY, TLS_NAMES,
 };
 use super::host::NodeSettings;
 use super::invitation::{INVITE_HINT, Invitation, IssuedCertificate};
@@ -93,11 +93,12 @@ pub(super) fn invited_host(
 }
 
 /// Replaces the certificate with the given one, that of the invitation, or else one from the CA.
+/// Returns the reasons for which present clients may reject it.
 pub(super) fn renewal(
     files: &mut Files,
     given: Option<ServerCertificate>,
     invitation: Option<Invitation>,
-) -> Result<(), Problem> {
+) -> Result<Vec<String>, Problem> {
     let name = configured_name(files)?;
     let certificate = match (given, invitation) {
         (Some(given), _) => given,
@@ -115,9 +116,20 @@ pub(super) fn renewal(
         (None, None) if files.has(CA_CERT)? => issue(files, &name)?.server,
         (None, None) => return Err(needs_own_certificate()),
     };
+    certificate.validate()?;
+    let current = ServerCertificate {
+        chain: files.read(SERVER_CERT)?.unwrap_or_default(),
+        key: Secret::new(files.read(SERVER_KEY)?.unwrap_or_default()),
+    };
+    let risks = certificate.risks_of_replacing(&current)?;
+    // A repeated run keeps the copies, also if the first was interrupted between key and chain.
+    if current.chain != certificate.chain && current.check_key().is_ok() {
+        files.replace(OLD_SERVER_KEY, current.key.expose(), Readers::Root);
+        files.replace(OLD_SERVER_CERT, &current.chain, Readers::Root);
+    }
     files.replace(SERVER_KEY, certificate.key.expose(), Readers::Root);
     files.replace(SERVER_CERT, &certificate.chain, Readers::Root);
-    Ok(())
+    Ok(risks)
 }
 
 /// Fails unless `quorate setup` has configured this host.
@@ -437,6 +449,24 @@ mod tests {
             renewal(&mut files, Some(given.clone()), None).unwrap();
             let copies = [SERVER_CERT, SERVER_KEY].map(|path| format!("{path}.old"));
             assert_eq!(copies.map(|path| files.read(&path).unwrap()), before);
+        }
+    }
+
+    #[test]
+    fn renewal_reports_a_dropped_name_and_another_ca() {
+        let (root, mut files) = installed_host();
+        set_up_first(&mut files, "a@10.0.0.1").unwrap();
+        assert!(renewal(&mut files, None, None).unwrap().is_empty());
+
+        fs::remove_file(root.path().join(TLS_NAMES.trim_start_matches('/'))).unwrap();
+        let risks = renewal(&mut files, None, None).unwrap();
+        assert!(risks[0].ends_with("for mqtt.example.com"), "{risks:?}");
+
+        let name = configured_name(&files).unwrap();
+        let own = Authority::generate().unwrap().issue(&name, &[]).unwrap();
+        for given in [Some(own), None] {
+            let risks = renewal(&mut files, given, None).unwrap();
+            assert!(risks[0].contains("another CA"), "{risks:?}");
         }
     }
 
