@@ -393,6 +393,38 @@ mod tests {
     }
 
     #[test]
+    fn host_that_has_lost_its_data_founds_no_second_cluster() {
+        let (_root, mut files) = installed_host();
+        set_up_first(&mut files, "a@10.0.0.1").unwrap();
+        files.replace("/etc/quorate/cluster-id", "1\n", Readers::Root);
+        let problem = set_up_first(&mut files, "a@10.0.0.1").unwrap_err();
+        assert_eq!(problem.code, Code::Conflict);
+
+        let restored = format!("{SERVICE_DATA_DIR}/identity");
+        files.replace(&restored, "", Readers::Root);
+        files.write().unwrap();
+        let state = set_up_first(&mut files, "a@10.0.0.1");
+        assert_eq!(state, Ok(HostState::Configured));
+    }
+
+    #[test]
+    fn host_with_another_ca_joins_only_without_its_old_files() {
+        let (_root, mut first) = installed_host();
+        let (root, mut second) = installed_host();
+        set_up_first(&mut first, "a@10.0.0.1").unwrap();
+        set_up_first(&mut second, "b@10.0.0.2").unwrap();
+        let invitation = Invitation::parse(&invitation_text(&first, "b@10.0.0.2")).unwrap();
+        let settings = node("b@10.0.0.2", Roles::Both);
+        let join = || invited_host(&mut Files::new(root.path()), &settings, None, &invitation);
+
+        let etc = root.path().join("etc/quorate");
+        fs::remove_file(etc.join("replicant-secret")).unwrap();
+        assert_eq!(join().unwrap_err().code, Code::Conflict);
+        fs::remove_dir_all(etc).unwrap();
+        assert_eq!(join(), Ok(HostState::New));
+    }
+
+    #[test]
     fn foreign_data_settings_and_keys_are_not_replaced() {
         let data = format!("{SERVICE_DATA_DIR}/identity");
         for path in [data.as_str(), CONFIG, SERVER_KEY] {

@@ -26,6 +26,7 @@ LOCAL_STORAGE = "[offsite]\ntype = alias\nremote = /var/lib/quorate/offsite\n"
 INVITATIONS = "/etc/quorate/invitations"
 LIST_FILES = "find /etc/quorate /etc/systemd/system -type f | sort | xargs sha256sum"
 EXIT_USAGE = 64
+DATA = "/var/lib/quorate/data"
 
 
 class Site(Reader):
@@ -239,6 +240,56 @@ def test_unattended_setup_can_be_repeated_and_renewed(open_site):
     core.run("systemctl stop quorate && quorate config check --config /etc/quorate/quorate.toml")
     core.run("rm /etc/quorate/quorate.toml")
     assert_refused(core, init, "holds the data of another node", PASSWORD)
+
+
+def test_lost_data_is_restored_and_not_replaced_by_an_empty_cluster(open_site):
+    site = open_site(2)
+    first, second = site.hosts.values()
+    for host in (first, second):
+        host.run(f"dpkg --install {PACKAGE_ON_PAGE}")
+    init = "init a@10.0.0.1 --core b@10.0.0.2 --password-stdin"
+
+    def set_up_first():
+        first.run(f"quorate setup {init}", PASSWORD)
+        return first.run(f"cat {INVITATIONS}/b@10.0.0.2")
+
+    second.run("quorate setup join -", set_up_first())
+    first.run("quorate user add alice --password-stdin", PASSWORD)
+    first.run("quorate backup create nightly.qbak")
+
+    lose_data = f"systemctl kill --signal KILL quorate; systemctl stop quorate; rm -r {DATA}"
+    first.run(lose_data)
+    assert_refused(first, init, "has lost its data", PASSWORD)
+    # As after a reboot, the node forms an empty cluster.
+    first.run("systemctl start quorate")
+    wait_until("the node is ready", lambda: first.try_run("quorate node health").returncode == 0)
+    assert_refused(first, init, "has lost its data", PASSWORD)
+    assert_refused(first, "invite --core b@10.0.0.2", "has lost its data")
+
+    first.run(lose_data)
+    first.run("quorate backup restore nightly.qbak")
+    invitation = set_up_first()
+    assert_refused(second, "join -", "may be the last copy", invitation)
+    second.run(f"rm -r {DATA}/*")
+    assert_refused(second, "join -", "systemctl stop quorate", invitation)
+    second.run(lose_data)
+    second.run("quorate setup join -", invitation)
+    assert "alice" in second.run("quorate user list")
+
+
+def test_data_disk_is_mounted_where_the_service_can_use_it(open_site):
+    [host] = open_site(1).hosts.values()
+    host.run(f"dpkg --install {PACKAGE_ON_PAGE}")
+    init = "init a@10.0.0.1 --password-stdin"
+    mount = "mount -t tmpfs -o mode=755 disk"
+    host.run(f"mkdir /var/lib/quorate && {mount} /var/lib/quorate")
+    assert_refused(host, init, "/var/lib/private/quorate", PASSWORD)
+
+    host.run("umount /var/lib/quorate && rmdir /var/lib/quorate")
+    host.run("install -d -m 0700 /var/lib/private /var/lib/private/quorate")
+    host.run(f"{mount} /var/lib/private/quorate && ln -s private/quorate /var/lib/quorate")
+    host.run(f"quorate setup {init}", PASSWORD)
+    assert host.run(f"findmnt --noheadings --output SOURCE --target {DATA}").strip() == "disk"
 
 
 def test_own_certificates_stay_on_their_hosts(open_site):
