@@ -29,7 +29,7 @@ use rustix::fs::{CWD, FallocateFlags, Mode, RenameFlags, fallocate, renameat_wit
 const PRIVATE_DIR_MODE: u32 = 0o700;
 const STORE_PREFIX: &str = "raft-";
 pub(crate) const MESSAGE_LOG_DIR: &str = "messages";
-const LOCK_FILE: &str = "lock";
+pub(crate) const LOCK_FILE: &str = "lock";
 const IDENTITY_FILE: &str = "identity";
 const BALLAST_FILE: &str = "ballast";
 /// The unit of `st_blocks`.

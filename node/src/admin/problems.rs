@@ -38,7 +38,8 @@ const PROMISED_HINT: &str = "start that node so that it forms the cluster; if it
 const REACHABLE_HINT: &str =
     "check that a core is running there and that its transport port (UDP) is reachable";
 const STATUS_HINT: &str = "check which nodes are up: quorate cluster status";
-pub(super) const WIPE_HINT: &str = "add --wipe to discard this node's data";
+pub(crate) const LEAVE_HINT: &str = "leave that cluster first: quorate node leave";
+pub(crate) const WIPE_HINT: &str = "add --wipe to discard this node's data";
 pub(super) const UNKNOWN_CLIENT_HINT: &str =
     "run `quorate client list`, or `quorate session list` for offline clients";
 pub(super) const UNKNOWN_KEY_HINT: &str = "run `quorate api-key list` to see the IDs";
@@ -58,9 +59,7 @@ pub(crate) fn from_join_error(error: &JoinError) -> Problem {
         JoinError::Busy => {
             problem(Code::TryAgain).with_hint("check progress: quorate cluster status")
         }
-        JoinError::InCluster { .. } => {
-            problem(Code::NotAllowed).with_hint("leave that cluster first: quorate node leave")
-        }
+        JoinError::InCluster { .. } => problem(Code::NotAllowed).with_hint(LEAVE_HINT),
         JoinError::HasData { .. } => problem(Code::NotAllowed).with_hint(WIPE_HINT),
         JoinError::Admission(error) => from_admission_error(error),
         JoinError::Cancelled => problem(Code::TryAgain).with_hint(STATUS_HINT),

@@ -37,7 +37,7 @@ pub(super) struct GlobalArgs {
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     tenant: Option<String>,
 
-    /// Data directory of the node [env: QUORATE_NODE__DATA_DIR] [default: quorate-data, or else that of the running systemd service]
+    /// Data directory of the node [env: QUORATE_NODE__DATA_DIR] [default: quorate-data, or else that of the systemd service]
     // The variable is not read through clap's `env`: `dev` has a `--dir` too, and must not pick up
     // a node's data directory from the environment.
     #[arg(long, global = true, value_name = "PATH")]
@@ -52,6 +52,11 @@ impl GlobalArgs {
     pub(super) fn data_dir(&self) -> PathBuf {
         let configured = self.configured_dir();
         configured.unwrap_or_else(|| PathBuf::from(DEFAULT_DATA_DIR))
+    }
+
+    /// Whether `data_dir` takes precedence over the directory of the systemd service.
+    pub(super) fn has_own_dir(&self) -> bool {
+        self.configured_dir().is_some() || Path::new(DEFAULT_DATA_DIR).exists()
     }
 
     fn configured_dir(&self) -> Option<PathBuf> {
@@ -69,8 +74,7 @@ impl GlobalArgs {
 
     pub(super) fn client(&self) -> Result<AdminClient, Problem> {
         let service = Path::new(SERVICE_DATA_DIR);
-        let has_own_dir = self.configured_dir().is_some() || Path::new(DEFAULT_DATA_DIR).exists();
-        if !has_own_dir && service.join(ADMIN_SOCKET_FILE).exists() {
+        if !self.has_own_dir() && service.join(ADMIN_SOCKET_FILE).exists() {
             return self.client_in(service);
         }
         self.client_in(&self.data_dir())

@@ -9,7 +9,7 @@ mod files;
 mod host;
 mod invitation;
 mod plan;
-mod service;
+pub(super) mod service;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -38,6 +38,7 @@ use super::global::{GlobalArgs, SERVICE_DATA_DIR};
 use super::progress::wait_for_operation;
 use super::prompt::{ask, read_password};
 use crate::admin::check_operator_password;
+use crate::admin::problems::{LEAVE_HINT, WIPE_HINT};
 use crate::config::{credential_overrides, load};
 use crate::terminal::{Failure, Output, one_line};
 
@@ -265,7 +266,10 @@ async fn init(files: &mut Files, mut args: InitArgs, output: &Output) -> Result<
     service::wait_until_ready(output).await?;
     let client = service::client();
     let mut operators = client.list_operators().await?;
+    let status = client.status().await?;
     if operators.is_empty() {
+        // A restored cluster has a new ID too, but it has the operators of its backup.
+        plan::check_no_lost_cluster(files, status.cluster_id.as_deref())?;
         let request = NewOperator {
             name: args.operator.clone(),
             role: AdminRole::Admin,
@@ -275,7 +279,10 @@ async fn init(files: &mut Files, mut args: InitArgs, output: &Output) -> Result<
     } else if args.password_stdin {
         output.note("the cluster has an operator already, so the password was not used");
     }
-    let status = client.status().await?;
+    if let Some(id) = &status.cluster_id {
+        plan::record_cluster(files, id);
+        files.write()?;
+    }
     let is_new = |host: &Host| {
         let mut members = status.nodes.iter();
         members.all(|member| member.name != host.name.as_str())
@@ -322,7 +329,11 @@ async fn invite(
     service::require()?;
     let name = plan::configured_name(files)?;
     guests.check_distinct(&name)?;
-    let status = service::client().status().await?;
+    let client = service::client();
+    let status = client.status().await?;
+    if status.nodes.len() == 1 && client.list_operators().await?.is_empty() {
+        plan::check_no_lost_cluster(files, status.cluster_id.as_deref())?;
+    }
     let invitations = write_invitations(files, &name, &status, guests).await?;
     if json {
         return output.json(&invitations);
@@ -368,7 +379,8 @@ async fn join(
                 token: Some(token),
                 wipe: false,
             };
-            client.join(&request).await?;
+            let started = client.join(&request).await;
+            started.map_err(|error| replace_discard_hint(error.into()))?;
             match wait_for_operation(&client, "join", output).await {
                 // The node's hint is to create a token, which this command does not take.
                 Err(Failure::Problem(problem)) if problem.code == Code::NotAllowed => {
@@ -380,7 +392,8 @@ async fn join(
     }
     service::wait_until_ready(output).await?;
     // A core whose own join has failed is a cluster too, and admits replicants.
-    if service::client().status().await?.cluster_id != Some(invitation.cluster_id) {
+    let status = service::client().status().await?;
+    if status.cluster_id.as_ref() != Some(&invitation.cluster_id) {
         let error = "this node is in another cluster than the one that invited it";
         let hint = format!(
             "complete the joins of the cores first; then stop the service, move \
@@ -388,7 +401,18 @@ async fn join(
         );
         return Err(Problem::new(Code::Conflict, error).with_hint(hint).into());
     }
+    plan::record_cluster(files, &invitation.cluster_id);
+    files.write()?;
     output.details(false, &(), &describe(&node))
+}
+
+/// The node's hints are for `quorate node join`, and following them deletes its data.
+fn replace_discard_hint(problem: Problem) -> Problem {
+    if matches!(problem.hint.as_deref(), Some(LEAVE_HINT | WIPE_HINT)) {
+        let hint = plan::other_cluster_hint(SERVICE_DATA_DIR);
+        return Problem::new(Code::Conflict, problem.error).with_hint(hint);
+    }
+    problem
 }
 
 async fn write_invitations(

@@ -11,8 +11,8 @@ use toml::{Table, Value};
 
 use super::certificates::{Authority, ServerCertificate};
 use super::files::{
-    CA_CERT, CA_KEY, CONFIG, DROP_IN, Files, OLD_CONFIG, OLD_SERVER_CERT, OLD_SERVER_KEY,
-    REPLICANT_SECRET, Readers, SERVER_CERT, SERVER_KEY, TLS_NAMES,
+    CA_CERT, CA_KEY, CLUSTER_ID, CONFIG, DROP_IN, Files, OLD_CONFIG, OLD_SERVER_CERT,
+    OLD_SERVER_KEY, REPLICANT_SECRET, Readers, SERVER_CERT, SERVER_KEY, TLS_NAMES,
 };
 use super::host::NodeSettings;
 use super::invitation::{INVITE_HINT, Invitation, IssuedCertificate};
@@ -51,6 +51,9 @@ pub(super) fn first_host(
     tls_names: &[String],
 ) -> Result<HostState, Problem> {
     let state = host_state(files, node)?;
+    if !files.has_entries(SERVICE_DATA_DIR)? {
+        check_no_lost_cluster(files, None)?;
+    }
     let names: String = tls_names.iter().map(|name| format!("{name}\n")).collect();
     if let Some(given) = given {
         add_certificate(files, given)?;
@@ -78,10 +81,16 @@ pub(super) fn invited_host(
         return Err(Problem::usage("the invitation has expired").with_hint(INVITE_HINT));
     }
     let secret = invitation.replicant_secret.expose();
+    if state == HostState::Configured {
+        check_same_cluster(files, REPLICANT_SECRET, secret)?;
+        if let Some(tls) = &invitation.tls {
+            check_same_cluster(files, CA_CERT, &tls.ca)?;
+        }
+    }
     files.add(REPLICANT_SECRET, secret, Readers::Root)?;
     match (given, &invitation.tls) {
         (Some(given), _) => add_certificate(files, given)?,
-        (None, _) if state == HostState::Configured => {}
+        (None, _) if state == HostState::Configured && files.has(SERVER_CERT)? => {}
         (None, Some(tls)) => {
             files.add(CA_CERT, &tls.ca, Readers::Everyone)?;
             add_certificate(files, &tls.server)?;
@@ -168,6 +177,44 @@ fn authority(files: &Files) -> Result<Authority, Problem> {
         ))
     })?;
     Authority::from_key(&key)
+}
+
+/// For a host without data. Fails if it has been in another cluster than `current`, the one that
+/// its node has formed by itself.
+pub(super) fn check_no_lost_cluster(files: &Files, current: Option<&str>) -> Result<(), Problem> {
+    let recorded = files.read(CLUSTER_ID)?;
+    if recorded.is_none_or(|id| Some(id.trim()) == current) {
+        return Ok(());
+    }
+    let hint = format!(
+        "if the cluster still runs, run `quorate setup invite` for this host on another core, \
+         which needs {CA_KEY} and {TLS_NAMES} if they exist; if it is lost, stop the service, move \
+         {SERVICE_DATA_DIR} away, run `quorate backup restore`, and repeat this command; to start \
+         an empty cluster instead, delete {CLUSTER_ID}"
+    );
+    Err(conflict("this host has been in a cluster, and has lost its data").with_hint(hint))
+}
+
+pub(super) fn record_cluster(files: &mut Files, id: &str) {
+    files.replace(CLUSTER_ID, &format!("{id}\n"), Readers::Root);
+}
+
+/// The hint for a host that is invited to one cluster, but has `paths` from another.
+pub(super) fn other_cluster_hint(paths: &str) -> String {
+    format!(
+        "this host's data may be the last copy, so check which cluster is the right one; only if \
+         it is the inviting one, run `systemctl stop quorate`, move {paths} away, and repeat this \
+         command"
+    )
+}
+
+fn check_same_cluster(files: &Files, path: &str, invited: &str) -> Result<(), Problem> {
+    if files.read(path)?.is_none_or(|own| own == invited) {
+        return Ok(());
+    }
+    let error = format!("the invitation is from a cluster with another {path}");
+    let hint = other_cluster_hint(&format!("/etc/quorate and {SERVICE_DATA_DIR}"));
+    Err(conflict(&error).with_hint(hint))
 }
 
 fn host_state(files: &Files, node: &NodeSettings) -> Result<HostState, Problem> {

@@ -1,5 +1,7 @@
 //! The packaged systemd service.
 
+use std::fs;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -10,11 +12,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::cli::global::SERVICE_DATA_DIR;
 use crate::cli::progress::with_spinner;
-use crate::data_dir::ADMIN_SOCKET_FILE;
+use crate::data_dir::{ADMIN_SOCKET_FILE, LOCK_FILE};
 use crate::process::interrupted;
 use crate::terminal::{Failure, Output};
 
 const UNIT: &str = "quorate.service";
+const STATE_DIRECTORY: &str = "/var/lib/quorate";
+/// The exit statuses with which systemd reports that it could not run the command.
+const SPAWN_FAILURES: RangeInclusive<u8> = 200..=245;
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const LOG_HINT: &str = "read `journalctl -u quorate`, remove the cause, and run this command again";
@@ -23,14 +28,32 @@ pub(super) fn client() -> AdminClient {
     AdminClient::unix(Path::new(SERVICE_DATA_DIR).join(ADMIN_SOCKET_FILE))
 }
 
-/// Fails unless this process can control the service.
+/// Fails unless this process can control the service, and the service can use its directory.
 pub(super) fn require() -> Result<(), Problem> {
+    check_control()?;
+    if is_mount_point(STATE_DIRECTORY) && property("DynamicUser")? == "yes" {
+        let error = format!("{STATE_DIRECTORY} is a mount point, but systemd needs a link there");
+        let hint = "mount the disk at /var/lib/private/quorate instead, and run \
+                    `rmdir /var/lib/quorate && ln -s private/quorate /var/lib/quorate`";
+        return Err(Problem::new(Code::Conflict, error).with_hint(hint));
+    }
+    let has_lock = Path::new(SERVICE_DATA_DIR).join(LOCK_FILE).exists();
+    if !has_lock && property("ActiveState")? == "active" {
+        let error = format!("the node is still running, but {SERVICE_DATA_DIR} has been emptied");
+        let hint = "run `systemctl stop quorate`, move away what the node has written there since, \
+                    and repeat this command";
+        return Err(Problem::new(Code::Conflict, error).with_hint(hint));
+    }
+    Ok(())
+}
+
+/// Fails unless the service is installed and this process can control it.
+pub(in crate::cli) fn check_control() -> Result<(), Problem> {
     if !rustix::process::geteuid().is_root() {
         let problem = Problem::new(Code::NotAllowed, "`quorate setup` must run as root");
         return Err(problem.with_hint("use sudo; to try Quorate without it, run `quorate dev`"));
     }
-    let state = systemctl(&["show", "--property=LoadState", "--value", UNIT]);
-    if !state.is_ok_and(|state| state.trim() == "loaded") {
+    if !property("LoadState").is_ok_and(|state| state == "loaded") {
         let error = format!("systemd is not running, or {UNIT} is not installed");
         let hint = "install the Debian package or the tarball's unit; without systemd, start \
                     from `quorate config example`";
@@ -75,7 +98,7 @@ pub(super) async fn wait_for<T>(
                 Ok(value) => return Ok(value),
                 Err(reason) => reason,
             };
-            if systemctl(&["is-failed", UNIT]).is_ok() {
+            if has_failed() {
                 return Err(failed(String::from("the node has failed to start")));
             }
             if Instant::now() >= deadline {
@@ -91,6 +114,24 @@ pub(super) async fn wait_for<T>(
             Err(Failure::AlreadyReported(Code::TryAgain))
         }
     }
+}
+
+/// After a failure to spawn the node, systemd retries without end and never marks the unit failed.
+fn has_failed() -> bool {
+    let status = property("ExecMainStatus").unwrap_or_default();
+    let status: u8 = status.parse().unwrap_or_default();
+    SPAWN_FAILURES.contains(&status) || systemctl(&["is-failed", UNIT]).is_ok()
+}
+
+fn is_mount_point(path: &str) -> bool {
+    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+    let mut lines = mounts.lines();
+    lines.any(|line| line.split(' ').nth(1) == Some(path))
+}
+
+fn property(name: &str) -> Result<String, Problem> {
+    let value = systemctl(&["show", "--property", name, "--value", UNIT])?;
+    Ok(value.trim().to_owned())
 }
 
 /// Returns what the command has printed on stdout.
