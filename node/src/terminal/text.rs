@@ -118,6 +118,13 @@ mod tests {
     }
 
     #[test]
+    fn quoted_name_does_not_pass_for_the_tenant_flag() {
+        let text = "`quorate session drop 'x --tenant b'`";
+        let expected = text.replacen("quorate", "quorate --tenant a", 1);
+        assert_eq!(with_tenant_flag(text, "a"), expected);
+    }
+
+    #[test]
     fn quoted_word_survives_the_shell_and_one_line() {
         for (text, expected) in [
             ("client:a-1", "client:a-1"),

@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::support::assertions::{EXIT_USAGE, assert_contains};
 use crate::support::ca::TestCa;
 use crate::support::client::{Client, connect_v5, message, tcp_connect};
-use crate::support::mqtt::{offline_session, publish_numbers, resume};
+use crate::support::mqtt::{last_will, offline_session, publish_numbers, resume};
 use crate::support::node::Node;
 use crate::support::wait::{ensure, wait_for_listener, wait_until};
 
@@ -104,6 +104,35 @@ fn messages_that_expire_in_a_backlog_are_reported_for_its_session() {
     expect_finding(&node, "meter", "backlog_expired", "count: 2,");
     let findings = diagnose(&node, "bystander").findings;
     assert!(findings.iter().all(|found| found.name != "backlog_expired"));
+}
+
+#[test]
+fn remedies_for_a_tenants_client_stay_in_the_tenant() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "solo", Vec::new());
+    node.cli("tenant create acme").expect_success();
+    node.cli("ban add client:meter --tenant acme")
+        .expect_success();
+    let remedy = "`quorate --tenant acme ban remove`";
+    expect_finding(&node, "meter --tenant acme", "banned", remedy);
+}
+
+#[test]
+fn login_that_the_cluster_refuses_names_the_quota() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = vec!["quotas.max_will_bytes=1".to_owned()];
+    let node = Node::start_serving(dir.path(), "solo", settings);
+    // The leader puts the quota in force after the node has started.
+    wait_until("a refusal names the quota", || {
+        let mut client = Client::open(node.mqtt_address(), Version::V5);
+        client.send(&Packet::Connect(Connect {
+            will: Some(last_will("gone", false)),
+            ..Connect::new(Version::V5, "meter")
+        }));
+        let findings = diagnose(&node, "meter").findings;
+        let is_named = format!("{findings:?}").contains("quotas.max_will_bytes");
+        ensure(is_named, findings)
+    });
 }
 
 fn check_clients_that_never_got_in(node: &Node, tls_address: SocketAddr) {

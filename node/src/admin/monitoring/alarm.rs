@@ -174,7 +174,41 @@ pub(super) fn backlog_alarm(raised: &LogAlarm) -> Option<Alarm> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::ids::TenantId;
+    use quorate_model::message_log::LargeBacklog;
+    use quorate_model::session::client_id::ClientId;
+    use quorate_model::session::reader_id::ReaderId;
+    use quorate_model::topic::filter::TopicFilter;
+
     use super::*;
+
+    fn alarm_about(consumer: ReaderId) -> Alarm {
+        let raised = LogAlarm::LargeBacklog(Box::new(LargeBacklog {
+            consumer,
+            user: None,
+            is_refusing: false,
+        }));
+        backlog_alarm(&raised).unwrap()
+    }
+
+    #[test]
+    fn backlog_alarm_gives_the_command_that_drops_the_session() {
+        for (id, words) in [("dev", "dev"), ("a; b", "'a; b'"), ("--yes", "-- --yes")] {
+            let client = ClientId::in_tenant(TenantId::new(1), id).unwrap();
+            let raised = alarm_about(ReaderId::Session(client));
+            assert!(raised.summary.contains(&format!("session {id:?}")));
+            assert!(raised.action.contains(&format!("session drop {words}`")));
+        }
+    }
+
+    #[test]
+    fn backlog_alarm_of_a_group_leads_to_its_members() {
+        let filter = TopicFilter::in_tenant(TenantId::new(1), "$share/g/c/#").unwrap();
+        let raised = alarm_about(ReaderId::Group(filter));
+        assert!(raised.summary.contains("group \"$share/g/c/#\""));
+        assert!(raised.action.contains("--filter '$share/g/c/#'`"));
+        assert!(!raised.action.contains("session drop"));
+    }
 
     #[test]
     fn history_finds_the_object_only_in_the_subject_of_an_objects_alarm() {
