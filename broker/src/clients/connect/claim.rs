@@ -453,20 +453,15 @@ impl ClaimHandler<'_> {
             Some(Reply::Rejected(Rejection::ClaimLost { current })) => {
                 self.retry(key, pending, current);
             }
-            // A tenant at its quota must not be able to flood the node's log.
-            Some(Reply::Rejected(rejection @ Rejection::TooLarge { .. }))
-                if !pending.identity.tenant.is_default() =>
-            {
+            // `refuse` limits its log lines, so clients at a quota cannot flood the node's log.
+            Some(Reply::Rejected(rejection @ Rejection::TooLarge { .. })) => {
                 let detail = rejection.to_string();
                 self.refuse(key, &pending, ReasonCode::QuotaExceeded, &detail);
             }
             Some(reply) => {
                 tracing::warn!(?reply, "client claim rejected");
-                let reason = match reply {
-                    Reply::Rejected(Rejection::TooLarge { .. }) => ReasonCode::QuotaExceeded,
-                    _ => ReasonCode::ServerUnavailable,
-                };
-                self.refuse(key, &pending, reason, "the cluster rejected the claim");
+                let detail = "the cluster rejected the claim";
+                self.refuse(key, &pending, ReasonCode::ServerUnavailable, detail);
             }
         }
     }
