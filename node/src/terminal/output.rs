@@ -144,7 +144,7 @@ impl Output {
         if json {
             self.json(response)
         } else {
-            self.line(&one_line(text))
+            self.line(&one_line(&self.suggestion(text)))
         }
     }
 
@@ -209,7 +209,7 @@ impl Output {
     }
 
     pub(crate) fn hint(&self, text: &str) {
-        self.write_labelled(Tone::Strong, "hint", &self.suggestion(text));
+        self.write_labelled(Tone::Strong, "hint", text);
     }
 
     /// Relays a log line of a child process to stderr, prefixed with `source`.
@@ -220,7 +220,8 @@ impl Output {
 
     fn write_labelled(&self, tone: Tone, label: &str, text: &str) {
         let label = self.stderr_palette.paint(tone, &format!("{label}:"));
-        self.write_stderr(&format!("{label} {}\n", one_line(text)));
+        let text = one_line(&self.suggestion(text));
+        self.write_stderr(&format!("{label} {text}\n"));
     }
 }
 

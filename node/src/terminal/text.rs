@@ -83,9 +83,9 @@ pub(crate) fn shell_word(text: &str) -> String {
 }
 
 /// The commands that act on one tenant.
-const SCOPED_COMMANDS: [&str; 19] = [
-    "acl", "api-key", "apply", "ban", "client", "delayed", "export", "operator", "queue",
-    "retained", "route", "schema", "search", "session", "sink", "source", "stream", "trace",
+const SCOPED_COMMANDS: [&str; 21] = [
+    "acl", "api-key", "apply", "ban", "client", "delayed", "export", "operator", "pub", "queue",
+    "retained", "route", "schema", "search", "session", "sink", "source", "stream", "sub", "trace",
     "user",
 ];
 
@@ -98,7 +98,9 @@ pub(crate) fn with_tenant_flag(text: &str, tenant: &str) -> String {
             return span.to_owned();
         };
         let group = command.split(' ').next().unwrap_or_default();
-        if !SCOPED_COMMANDS.contains(&group) || command.contains(" --tenant ") {
+        // A quoted name may contain anything.
+        let unquoted = command.split('\'').next().unwrap_or_default();
+        if !SCOPED_COMMANDS.contains(&group) || unquoted.contains(" --tenant ") {
             return span.to_owned();
         }
         [before, &flag, command].concat()

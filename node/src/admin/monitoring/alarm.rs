@@ -1,11 +1,16 @@
 //! Builds alarms. The names in them are stored ones, until `tenants::name_tenants` has run.
 
 use quorate_admin::api::{Alarm, Entity, EntityKind, Problem, Severity};
+use quorate_model::access::Tenants;
 use quorate_model::cluster::log_limits::LogLimits;
 use quorate_model::message_log::LogAlarm;
 use quorate_model::object::{ObjectKind, ObjectName};
+use quorate_model::tenant::plain;
 
 use crate::admin::finder::entity_kind;
+use crate::admin::objects::publishers::with_name;
+use crate::admin::scope::owner_name;
+use crate::terminal::{shell_word, with_tenant_flag};
 
 /// The alarm concerns the whole cluster until a node is set.
 pub(super) fn alarm(
@@ -126,22 +131,35 @@ pub(super) fn limit_alarms(limits: &LogLimits) -> Vec<Alarm> {
 }
 
 /// `None` for the other alarms of the message log, which the nodes' reports show.
-pub(super) fn backlog_alarm(raised: &LogAlarm) -> Option<Alarm> {
+pub(super) fn backlog_alarm(raised: &LogAlarm, tenants: &Tenants) -> Option<Alarm> {
     let LogAlarm::LargeBacklog(backlog) = raised else {
         return None;
     };
-    let name = backlog.consumer.name();
-    let mut holder = if backlog.consumer.is_group() {
-        format!("group {name:?}")
+    let tenant = backlog.consumer.tenant();
+    let name = backlog.consumer.plain_name();
+    let (mut holder, advice) = if backlog.consumer.is_group() {
+        let filter = shell_word(&name);
+        let advice = format!(
+            "`quorate route subscribers --filter {filter}` lists its members. Bring them online or \
+             add more, remove the group by unsubscribing them all or deleting their sessions"
+        );
+        (format!("group {name:?}"), advice)
     } else {
-        format!("session {name:?}")
+        let command = with_name("quorate session drop", &name, "");
+        let advice = format!("Bring it online or speed it up, remove it with `{command}`");
+        (format!("session {name:?}"), advice)
     };
     if let Some(user) = &backlog.user {
-        holder = format!("{holder} of user {:?}", user.as_str());
+        holder = format!("{holder} of user {:?}", plain(user.as_str()));
     }
-    let remedy = "Bring it online or speed it up, remove it with `quorate session drop`, or raise \
-                  `sessions.max_log_bytes` if the disks have room. \
-                  `quorate session list --by-backlog` shows all backlogs.";
+    let mut remedy = format!(
+        "{advice}, or raise `sessions.max_log_bytes` if the disks have room. \
+         `quorate session list --by-backlog` shows all backlogs."
+    );
+    if let Some(owner) = owner_name(tenants, tenant) {
+        holder = format!("{holder} in tenant {owner}");
+        remedy = with_tenant_flag(&remedy, &owner);
+    }
     let mut raised = if backlog.is_refusing {
         alarm(
             "large_backlog",
@@ -165,7 +183,8 @@ pub(super) fn backlog_alarm(raised: &LogAlarm) -> Option<Alarm> {
     } else {
         EntityKind::Client
     };
-    raised = raised.about(name).involving(kind, name);
+    raised = raised.about(tenant.qualify(&name));
+    raised = raised.involving(kind, backlog.consumer.name());
     if let Some(user) = &backlog.user {
         raised = raised.involving(EntityKind::User, user.as_str());
     }
@@ -188,7 +207,7 @@ mod tests {
             user: None,
             is_refusing: false,
         }));
-        backlog_alarm(&raised).unwrap()
+        backlog_alarm(&raised, &Tenants::default()).unwrap()
     }
 
     #[test]

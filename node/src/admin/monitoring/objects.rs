@@ -19,9 +19,10 @@ use super::scrape::Scrape;
 use super::tenants::{Audience, Scraper};
 use crate::admin::local_node::LocalNode;
 use crate::admin::objects::publishers::{
-    Naming, dead_letter_share, delayed_share, entities, full_in_secs, message_share,
+    Naming, dead_letter_share, delayed_share, entities, full_in_secs, message_share, tenant_of,
 };
-use crate::terminal::rough_duration;
+use crate::admin::scope::owner_name;
+use crate::terminal::{rough_duration, with_tenant_flag};
 
 /// For each condition, one more alarm counts the objects beyond this number.
 const MAX_NAMED_OBJECTS: usize = 10;
@@ -366,6 +367,9 @@ fn delayed_alarm(
         && let Some(holding) = usage.largest.first()
     {
         involved = entities(&holding.publisher);
+        if let Some(tenant) = owner_name(naming.tenants, tenant_of(&holding.publisher)) {
+            action = with_tenant_flag(&action, &tenant);
+        }
         let share = delayed_share(holding, naming);
         summary = format!(
             "{summary}; {}% of the delayed messages are from {}",

@@ -315,7 +315,7 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
             backlog_alarms: state
                 .view()
                 .alarms()
-                .filter_map(backlog_alarm)
+                .filter_map(|raised| backlog_alarm(raised, state.view().policy().tenants()))
                 .chain(limit_alarms(state.view().log_limits()))
                 .chain(locked_users_alarm(access_file.locked_users))
                 .chain(access_file.idle_rule.map(idle_rule_alarm))

@@ -132,7 +132,7 @@ fn as_connector(user: &str) -> Option<(EntityKind, &str)> {
     }
 }
 
-fn tenant_of(publisher: &Publisher) -> TenantId {
+pub(in crate::admin) fn tenant_of(publisher: &Publisher) -> TenantId {
     let name = publisher
         .principal
         .as_ref()
@@ -215,7 +215,7 @@ fn whole_name(name: Option<&str>) -> Option<&str> {
 }
 
 /// A name that starts with `-` must follow `--`, or it would be taken for an option.
-fn with_name(command: &str, name: &str, options: &str) -> String {
+pub(in crate::admin) fn with_name(command: &str, name: &str, options: &str) -> String {
     let quoted = shell_word(name);
     let mut words = if name.starts_with('-') {
         vec![command, options, "--", quoted.as_str()]

@@ -7,9 +7,12 @@ use quorate_broker::{DeliveryFailure, IncidentKind, Obstacle, RefusalCause, Requ
 use quorate_core::DropCause;
 use quorate_model::session::event::DisconnectCause;
 
+use crate::terminal::with_tenant_flag;
+
 pub(super) const CHECK_SUBSCRIBE_RULES: &str = "Find the rule with `quorate acl check --action \
     subscribe --topic TOPIC --user NAME --client ID`, then change it or add one.";
 const CHECK_CLUSTER: &str = "Run `quorate cluster alarms`, and `quorate node health` on that node.";
+const BACKLOG_OVER_QUOTA: &str = "backlog_over_quota";
 
 pub(super) fn finding(
     name: &str,
@@ -25,6 +28,21 @@ pub(super) fn finding(
         examples: Vec::new(),
         occurrences: None,
     }
+}
+
+/// Adapts a remedy to a client of `tenant`. As written here, its commands act on the default tenant.
+pub(super) fn adapt_to_tenant(finding: &mut Finding, tenant: &str, limits_stored_bytes: bool) {
+    // The cores record the drops for both kinds of quota under one cause.
+    if finding.name == BACKLOG_OVER_QUOTA && limits_stored_bytes {
+        finding.action = format!(
+            "Reconnect it sooner, or have the cluster's operator raise the tenant's quota with \
+             `quorate tenant update {tenant} --max-stored-bytes SIZE`. \
+             `sessions.max_backlog_messages` and `sessions.max_backlog_bytes` also apply, if set."
+        );
+    }
+    let show = format!("`quorate tenant show {tenant}`");
+    let action = finding.action.replace("`quorate tenant show`", &show);
+    finding.action = with_tenant_flag(&action, tenant);
 }
 
 pub(super) fn messages(count: u64) -> String {
@@ -300,7 +318,7 @@ pub(super) fn backlog_loss(cause: DropCause) -> Finding {
             "Raise `sessions.max_message_age` or the Message Expiry Interval.",
         ),
         DropCause::BacklogQuota => (
-            "backlog_over_quota",
+            BACKLOG_OVER_QUOTA,
             "Its oldest messages were dropped because its backlog reached its quota",
             "Reconnect it sooner, or raise `sessions.max_backlog_messages` and \
              `sessions.max_backlog_bytes`.",
@@ -409,5 +427,23 @@ pub(super) fn obstacle(obstacle: Obstacle) -> Finding {
             "Its node has no lease, so it acknowledges nothing",
             CHECK_CLUSTER,
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remedies_name_the_quotas_of_the_tenant() {
+        for limits_stored_bytes in [false, true] {
+            let mut loss = backlog_loss(DropCause::BacklogQuota);
+            adapt_to_tenant(&mut loss, "acme", limits_stored_bytes);
+            let is_named = loss.action.contains("update acme --max-stored-bytes");
+            assert_eq!(is_named, limits_stored_bytes);
+        }
+        let mut refused = refusal(RefusalCause::QuotaExceeded);
+        adapt_to_tenant(&mut refused, "acme", false);
+        assert!(refused.action.contains("`quorate tenant show acme`"));
     }
 }

@@ -29,9 +29,10 @@ use utoipa_axum::routes;
 
 use super::clients::{recent_disconnects, show_client};
 use super::sessions::show_session;
+use crate::admin::access::local_policy;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::members::Query;
-use crate::admin::scope::Scope;
+use crate::admin::scope::{Scope, owner_name};
 
 const MAX_DISCONNECTS: u32 = 20;
 /// Replaces the reason for a ban in all tenants, which may name any of them.
@@ -123,7 +124,16 @@ async fn diagnose_client(
     for (member, records) in responses.received {
         evidence.nodes.push((member.name.to_string(), records));
     }
-    Ok(Json(evidence.diagnose(id)))
+    let mut diagnosis = evidence.diagnose(id);
+    let policy = local_policy(&node)?;
+    if let Some(name) = owner_name(policy.tenants(), tenant) {
+        let owner = policy.tenants().get(tenant);
+        let max_stored_bytes = owner.and_then(|owner| owner.settings.quotas.max_stored_bytes);
+        for finding in &mut diagnosis.findings {
+            catalog::adapt_to_tenant(finding, &name, max_stored_bytes.is_some());
+        }
+    }
+    Ok(Json(diagnosis))
 }
 
 fn parse_address(text: &str) -> Result<IpAddr, Problem> {
