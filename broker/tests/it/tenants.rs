@@ -246,3 +246,34 @@ fn rate_quota_holds_back_only_its_tenant_until_it_is_lifted() {
     update(limited, TenantSettings::default());
     subscriber.expect_message("t", b"held");
 }
+
+#[test]
+fn large_message_holds_back_only_large_ones_of_its_tenant() {
+    let broker = Tenants::start();
+    let mut subscriber = broker.client(ACME, "subscriber");
+    subscriber.subscribe_to("t", QoS::AtMostOnce);
+    let mut settings = TenantSettings::default();
+    settings.quotas.max_byte_rate = Some(100);
+    let update = TenantEdit::Update {
+        id: id(ACME),
+        expected: TenantSettings::default(),
+        settings,
+    };
+    tenants::edit(&broker.0.control_plane, Edit::Tenant(Box::new(update)));
+
+    // This message takes minutes to repay.
+    let large = vec![0; 30_000];
+    let mut heavy = broker.client(ACME, "heavy");
+    heavy.send_publish(&message("t", QoS::AtMostOnce, &large));
+    subscriber.expect_message("t", &large);
+    let mut renamed = broker.client(ACME, "renamed");
+    renamed.send_publish(&message("t", QoS::AtMostOnce, &large));
+
+    // These exceed the burst, so the last ones also wait, but not behind the large one.
+    let mut light = broker.client(ACME, "light");
+    for _ in 0..3 {
+        light.send_publish(&message("t", QoS::AtMostOnce, &[1; 40]));
+        subscriber.expect_message("t", &[1; 40]);
+    }
+    subscriber.expect_nothing_pending();
+}

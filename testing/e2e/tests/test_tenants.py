@@ -1019,6 +1019,30 @@ def test_publishes_over_http_count_towards_the_rate(cluster, new_tenant, role):
     admin.post("/publish", message)
 
 
+def test_login_is_refused_in_place_of_a_user_name(new_tenant, operator):
+    tenant = new_tenant()
+    login = f"{tenant.name}:alice"
+    rule = {"permission": "deny", "action": "all", "topic": "#", "user": login}
+    requests = [
+        ("POST", "/bans", {}, {"subject": f"user:{login}", "reason": ""}),
+        ("POST", "/revocations", {}, {"name": login}),
+        ("POST", "/revocations/reinstate", {}, {"name": login}),
+        ("POST", "/delayed/release", {}, {"user": login}),
+        ("POST", "/acl", {}, rule),
+        ("DELETE", "/sessions", {"user": login}, None),
+    ]
+    for api, (method, path, query, body) in itertools.product([operator, tenant.api], requests):
+        response = api.send(method, API + path, query, body)
+        assert response.status == 400, (path, response)
+        assert f"--tenant {tenant.name}" in response.text, (path, response)
+
+    # A token can have any name, and a tenant learns nothing of another's users.
+    tenant.api.post("/revocations", {"name": f"{tenant.name}:token"})
+    new_tenant().api.post("/revocations", {"name": login})
+    tenant.add_user(login)
+    tenant.api.post("/revocations", {"name": login})
+
+
 def test_flood_of_changes_is_refused_only_in_its_tenant(new_tenant):
     def change(admin):
         return admin.send("POST", f"{API}/streams", body={"name": ""}).status
