@@ -38,6 +38,7 @@ pub enum Obstacle {
     Withheld,
     SocketFull,
     RateLimited,
+    TenantRate,
     Backpressure,
     Fenced,
 }
@@ -88,7 +89,9 @@ fn find_obstacles(entry: &SessionEntry, connection: &Connection, is_fenced: bool
     if connection.is_throttled() {
         obstacles.push(Obstacle::RateLimited);
     }
-    if connection.has_backpressure() {
+    if connection.awaits_tenant_rate() {
+        obstacles.push(Obstacle::TenantRate);
+    } else if connection.has_backpressure() {
         obstacles.push(Obstacle::Backpressure);
     }
     obstacles

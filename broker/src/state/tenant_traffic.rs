@@ -4,6 +4,10 @@
 //! connection whose next packet is a PUBLISH is not read while the debt exceeds what it is allowed.
 //! That allowance falls with the connection's own share of the rate, so the largest publishers wait
 //! first, and get what the others leave.
+//!
+//! A message that exceeds a second of the byte rate can *overdraw* it for a long time. Only other
+//! such messages wait for that. The *small* ones are meanwhile paced by a second debt, at a part of
+//! the rate. They add to the first one too, so the long-term rate holds whoever publishes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,6 +29,8 @@ const MAX_DEBT_MS: u64 = 1_000;
 const MAX_WEIGHT_MS: u64 = 500;
 /// A waiting connection loses a millisecond of its weight in this many, about as its meter does.
 const DECAY_FACTOR: u64 = 10;
+/// The part of an overdrawn byte rate that small messages may use. The rest repays the debt.
+const SMALL_PERCENT: u64 = 75;
 const NANOS_PER_MS: u64 = 1_000_000;
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// A table is pruned when it has doubled, and grown by this many entries.
@@ -68,8 +74,18 @@ pub(crate) struct RateLimit {
     update: Mutex<()>,
     messages: Debt,
     bytes: Debt,
+    /// Of the small messages that were published while `bytes` was overdrawn.
+    small_bytes: Debt,
     /// The publishes over HTTP, which together count as one connection.
     requests: Mutex<Meter>,
+}
+
+/// Decides when a PUBLISH that waits may pass.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RateHold {
+    /// Grows with the connection's share of the rate.
+    weight_ms: u64,
+    is_small: bool,
 }
 
 #[derive(Debug, Default)]
@@ -139,7 +155,7 @@ impl Registry {
             Arc::strong_count(meters) > 1
                 || !meters.published.get().is_idle(now)
                 || !meters.limit.requests.lock().is_idle(now)
-                || meters.limit.debt_ms(now) > 0
+                || meters.limit.debt_ms(false, now) > 0
         };
         self.tenants.retain(|_, all| all.iter().any(is_in_use));
         self.len_after_pruning = self.tenants.len();
@@ -154,6 +170,7 @@ impl RateLimit {
             update: Mutex::new(()),
             messages: Debt::default(),
             bytes: Debt::default(),
+            small_bytes: Debt::default(),
             requests: Mutex::default(),
         }
     }
@@ -173,19 +190,29 @@ impl RateLimit {
     fn set_rates(&self, quotas: TenantQuotas) {
         self.messages.set_rate(quotas.max_message_rate);
         self.bytes.set_rate(quotas.max_byte_rate);
+        self.small_bytes.set_rate(quotas.max_byte_rate);
     }
 
     /// Records a published message.
     #[inline]
     pub(crate) fn charge(&self, bytes: usize, now: MonotonicTime) {
+        if self.is_small(bytes) && self.bytes.millis(now) >= MAX_DEBT_MS {
+            let amount = (bytes as u64 * 100).div_ceil(SMALL_PERCENT);
+            self.small_bytes.add(amount, now);
+        }
         self.messages.add(1, now);
         self.bytes.add(bytes as u64, now);
     }
 
-    /// The weight of a connection that must wait before it publishes. `own` is its recent rate.
+    /// `None` if a connection may publish a message of `bytes` now. `own` is its recent rate.
     #[inline]
-    pub(crate) fn hold(&self, own: impl FnOnce() -> Rate, now: MonotonicTime) -> Option<u64> {
-        if self.allows(MAX_WEIGHT_MS, now) {
+    pub(crate) fn hold(
+        &self,
+        own: impl FnOnce() -> Rate,
+        bytes: impl FnOnce() -> usize,
+        now: MonotonicTime,
+    ) -> Option<RateHold> {
+        if self.debt_ms(false, now) + MAX_WEIGHT_MS < MAX_DEBT_MS {
             return None;
         }
         let own = own();
@@ -193,8 +220,11 @@ impl RateLimit {
             self.messages.share(own.messages),
             self.bytes.share(own.bytes),
         );
-        let weight_ms = (share.min(1.0) * MAX_WEIGHT_MS as f64) as u64;
-        (!self.allows(weight_ms, now)).then_some(weight_ms)
+        let hold = RateHold {
+            weight_ms: (share.min(1.0) * MAX_WEIGHT_MS as f64) as u64,
+            is_small: self.is_small(bytes()),
+        };
+        (!self.allows(hold, now)).then_some(hold)
     }
 
     /// Records a publish over HTTP of `bytes` in all, or returns the least time that it must wait.
@@ -205,8 +235,9 @@ impl RateLimit {
         now: MonotonicTime,
     ) -> Result<(), Duration> {
         let mut own = self.requests.lock();
-        if let Some(weight_ms) = self.hold(|| own.rate(u64::MAX, now), now) {
-            let excess_ms = (self.debt_ms(now) + weight_ms).saturating_sub(MAX_DEBT_MS);
+        if let Some(hold) = self.hold(|| own.rate(u64::MAX, now), || bytes, now) {
+            let debt_ms = self.debt_ms(hold.is_small, now);
+            let excess_ms = (debt_ms + hold.weight_ms).saturating_sub(MAX_DEBT_MS);
             return Err(Duration::from_millis(excess_ms + 1));
         }
         self.charge(bytes, now);
@@ -215,21 +246,32 @@ impl RateLimit {
     }
 
     #[inline]
-    fn allows(&self, weight_ms: u64, now: MonotonicTime) -> bool {
-        self.debt_ms(now) + weight_ms < MAX_DEBT_MS
+    fn is_small(&self, bytes: usize) -> bool {
+        bytes as u64 <= self.bytes.rate.load(Relaxed)
     }
 
     #[inline]
-    fn debt_ms(&self, now: MonotonicTime) -> u64 {
-        let repaid_at = u64::max(
-            self.messages.repaid_at.load(Relaxed),
-            self.bytes.repaid_at.load(Relaxed),
-        );
-        (repaid_at / NANOS_PER_MS).saturating_sub(now.millis())
+    fn allows(&self, hold: RateHold, now: MonotonicTime) -> bool {
+        self.debt_ms(hold.is_small, now) + hold.weight_ms < MAX_DEBT_MS
+    }
+
+    /// The debt for which a message waits.
+    #[inline]
+    fn debt_ms(&self, is_small: bool, now: MonotonicTime) -> u64 {
+        let mut bytes_ms = self.bytes.millis(now);
+        if is_small && bytes_ms >= MAX_DEBT_MS {
+            bytes_ms = self.small_bytes.millis(now);
+        }
+        bytes_ms.max(self.messages.millis(now))
     }
 }
 
 impl Debt {
+    #[inline]
+    fn millis(&self, now: MonotonicTime) -> u64 {
+        (self.repaid_at.load(Relaxed) / NANOS_PER_MS).saturating_sub(now.millis())
+    }
+
     /// A new rate starts without debt, so that raising a quota ends a long wait.
     fn set_rate(&self, quota: Option<u64>) {
         let rate = quota.map_or(0, |rate| rate.max(1));
@@ -271,8 +313,9 @@ pub(crate) struct RateWaiters {
 #[derive(Debug)]
 struct RateQueue {
     limit: Arc<RateLimit>,
-    /// By the time at which the weight has decayed, and the number of the arrival.
-    waiting: BTreeMap<(MonotonicTime, u64), ConnectionKey>,
+    /// By whether the message is small, the time at which the weight has decayed, and the number of
+    /// the arrival.
+    waiting: BTreeMap<(bool, MonotonicTime, u64), ConnectionKey>,
     len_after_pruning: usize,
 }
 
@@ -282,7 +325,7 @@ impl RateWaiters {
         &mut self,
         limit: &Arc<RateLimit>,
         key: ConnectionKey,
-        weight_ms: u64,
+        hold: RateHold,
         now: MonotonicTime,
     ) -> Option<TenantId> {
         let is_new = !self.queues.contains_key(&limit.tenant);
@@ -295,8 +338,10 @@ impl RateWaiters {
         // The registry may have replaced the limit since the queue's connections have closed.
         queue.limit = Arc::clone(limit);
         self.arrivals += 1;
-        let decayed_at = now.plus_millis(weight_ms * DECAY_FACTOR);
-        queue.waiting.insert((decayed_at, self.arrivals), key);
+        let decayed_at = now.plus_millis(hold.weight_ms * DECAY_FACTOR);
+        queue
+            .waiting
+            .insert((hold.is_small, decayed_at, self.arrivals), key);
         is_new.then_some(limit.tenant)
     }
 
@@ -306,13 +351,23 @@ impl RateWaiters {
         Some((&queue.limit, queue.waiting.len()))
     }
 
-    /// Removes the lightest connection, if it may publish. It may have closed.
+    /// Removes the lightest connection that may publish. It may have closed.
     pub(crate) fn pop(&mut self, tenant: TenantId, now: MonotonicTime) -> Option<ConnectionKey> {
         let queue = self.queues.get_mut(&tenant)?;
-        let first = queue.waiting.first_entry()?;
-        let (decayed_at, _) = *first.key();
-        let weight_ms = decayed_at.millis().saturating_sub(now.millis()) / DECAY_FACTOR;
-        queue.limit.allows(weight_ms, now).then(|| first.remove())
+        let first_allowed = |is_small: bool| {
+            let start = (is_small, MonotonicTime::from_millis(0), 0);
+            let (&position, _) = queue.waiting.range(start..).next()?;
+            let (is_small, decayed_at, _) = position;
+            let weight_ms = decayed_at.millis().saturating_sub(now.millis()) / DECAY_FACTOR;
+            let hold = RateHold {
+                weight_ms,
+                is_small,
+            };
+            queue.limit.allows(hold, now).then_some(position)
+        };
+        let allowed = [false, true].into_iter().filter_map(first_allowed);
+        let lightest = allowed.min_by_key(|&(_, decayed_at, arrival)| (decayed_at, arrival))?;
+        queue.waiting.remove(&lightest)
     }
 
     /// Ends the handling of a timer. Returns whether the caller must set it again.
@@ -359,7 +414,9 @@ mod tests {
 
     /// Publishes one message, unless the connection must wait.
     fn publish(limit: &RateLimit, own: &mut Meter, now: MonotonicTime) -> bool {
-        let may_publish = limit.hold(|| own.rate(u64::MAX, now), now).is_none();
+        let may_publish = limit
+            .hold(|| own.rate(u64::MAX, now), || 100, now)
+            .is_none();
         if may_publish {
             limit.charge(100, now);
             own.record(&[0; 100], now);
@@ -389,6 +446,35 @@ mod tests {
     }
 
     #[test]
+    fn overdrawn_rate_holds_in_the_long_term_and_spares_a_light_connection() {
+        let limit = limit_of(&TenantTraffic::default(), 0);
+        limit.set_rates(quotas(None, Some(20_000)));
+        let mut flood = Meter::default();
+        let mut light = Meter::default();
+        let mut large_count = 0;
+        let mut total = 0;
+        for tick in 0..60_000 {
+            let now = START.plus_millis(tick * 10);
+            // Each large message comes from a new connection.
+            if limit.hold(Rate::default, || 900_000, now).is_none() {
+                limit.charge(900_000, now);
+                large_count += 1;
+                total += 900_000;
+            }
+            while publish(&limit, &mut flood, now) {
+                total += 100;
+            }
+            if tick % 100 == 99 {
+                assert!(publish(&limit, &mut light, now), "{tick}");
+                total += 100;
+            }
+        }
+        assert!(large_count > 2, "{large_count}");
+        // The last large message is not repaid yet.
+        assert!(total <= 602 * 20_000 + 900_000, "{total}");
+    }
+
+    #[test]
     fn lightest_waiter_goes_first_and_a_new_rate_ends_the_wait() {
         let limit = limit_of(&TenantTraffic::default(), 0);
         limit.set_rates(quotas(None, Some(1)));
@@ -397,9 +483,13 @@ mod tests {
             slot,
             generation: 0,
         };
+        let hold = |weight_ms| RateHold {
+            weight_ms,
+            is_small: false,
+        };
         let mut waiters = RateWaiters::default();
-        assert_eq!(waiters.add(&limit, key(1), 400, START), Some(TENANT));
-        assert_eq!(waiters.add(&limit, key(2), 0, START), None);
+        assert_eq!(waiters.add(&limit, key(1), hold(400), START), Some(TENANT));
+        assert_eq!(waiters.add(&limit, key(2), hold(0), START), None);
         assert_eq!(waiters.pop(TENANT, START), None);
         assert!(waiters.review(TENANT, |_| true));
         limit.set_rates(quotas(None, None));

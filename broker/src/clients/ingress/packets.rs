@@ -28,6 +28,7 @@ use crate::state::connection::{
 };
 use crate::state::mailbox::ReactorEvent;
 use crate::state::session::{SessionEntry, Sessions};
+use crate::state::tenant_traffic::RateHold;
 use crate::state::turn::{Effect, Timer, Turn};
 use crate::telemetry::health::Pressure;
 use crate::telemetry::incidents::{Occurrence, RequestFailure};
@@ -63,8 +64,8 @@ enum Hold {
     },
     /// The packet would add about this cost to a congested queue.
     Congested(Resource, usize),
-    /// The tenant has used up its rate, for a connection of this weight.
-    TenantRate(u64),
+    /// The tenant has used up its rate.
+    TenantRate(RateHold),
 }
 
 /// A PUBLISH that waits if it is to be forwarded over a busy link.
@@ -183,7 +184,7 @@ impl PacketHandler<'_> {
             return Some(Hold::MemoryLow { is_small });
         }
         if frame.is_publish()
-            && let Some(hold) = self.hold_for_tenant(connection)
+            && let Some(hold) = self.hold_for_tenant(connection, frame)
         {
             return Some(hold);
         }
@@ -234,14 +235,15 @@ impl PacketHandler<'_> {
     }
 
     #[inline]
-    fn hold_for_tenant(&self, connection: &Connection) -> Option<Hold> {
+    fn hold_for_tenant(&self, connection: &Connection, frame: Frame<'_>) -> Option<Hold> {
         let traffic = &self.sessions[connection.session()?].traffic;
         let limit = &traffic.tenant.as_ref()?.limit;
         let policy = &self.shared.policy;
         limit.follow(policy.version(), || policy.get_with_version());
         let now = self.turn.now();
         let own = || traffic.published.rate(u64::MAX, now);
-        limit.hold(own, now).map(Hold::TenantRate)
+        let bytes = || self.resolved_len(connection, frame);
+        limit.hold(own, bytes, now).map(Hold::TenantRate)
     }
 
     /// `None` unless a link is busy, and the message is large or its principal has had its share. A
@@ -391,9 +393,9 @@ impl PacketHandler<'_> {
                 self.connections.await_turn(key, resource, cost, self.turn);
             }
             // Without the exemption, a packet could wait for the rate and a queue in turn for ever.
-            Hold::TenantRate(weight_ms) => {
+            Hold::TenantRate(hold) => {
                 return !self.connections.replace_has_turn(key, false)
-                    && self.await_tenant_rate(key, weight_ms);
+                    && self.await_tenant_rate(key, hold);
             }
         }
         true
@@ -401,14 +403,14 @@ impl PacketHandler<'_> {
 
     /// Returns whether the connection now waits.
     #[cold]
-    fn await_tenant_rate(&mut self, key: ConnectionKey, weight_ms: u64) -> bool {
+    fn await_tenant_rate(&mut self, key: ConnectionKey, hold: RateHold) -> bool {
         let session = self.connections.session(key);
         let meters = session.and_then(|session| self.sessions[session].traffic.tenant.clone());
         let Some(meters) = meters else {
             return false;
         };
         let waiters = &mut self.sessions.rate_waiters;
-        if let Some(tenant) = waiters.add(&meters.limit, key, weight_ms, self.turn.now()) {
+        if let Some(tenant) = waiters.add(&meters.limit, key, hold, self.turn.now()) {
             self.turn.set_timer_in(1, Timer::TenantRate(tenant));
         }
         self.connections.pause(key, PauseReason::TenantRate);

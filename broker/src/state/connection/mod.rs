@@ -255,6 +255,10 @@ impl Connection {
         self.pause.is_some()
     }
 
+    pub(crate) const fn awaits_tenant_rate(&self) -> bool {
+        matches!(self.pause, Some(PauseReason::TenantRate))
+    }
+
     /// Whether reads are paused for longer than the rest of a turn.
     pub(crate) const fn has_backpressure(&self) -> bool {
         !matches!(

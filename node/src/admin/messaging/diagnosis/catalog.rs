@@ -415,6 +415,13 @@ pub(super) fn obstacle(obstacle: Obstacle) -> Finding {
             "Its packets are delayed by the listener's rate limit",
             "Publish less, or raise the listener's `max_messages_rate` and `max_bytes_rate`.",
         ),
+        Obstacle::TenantRate => finding(
+            "tenant_rate",
+            Warning,
+            "Its packets are delayed because its tenant has used up its rate",
+            "Find the largest publishers with `quorate client top`, or raise the rates that \
+             `quorate tenant show` lists.",
+        ),
         Obstacle::Backpressure => finding(
             "backpressure",
             Warning,
