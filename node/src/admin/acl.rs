@@ -36,7 +36,7 @@ use super::rule_info::{
     check_placeholders, check_regexes, check_rule, parse_qos, parse_rule, rule_info, updated_rule,
 };
 use super::scope::Scope;
-use super::users::parse_name;
+use super::users::{check_not_login, parse_name};
 
 /// Stands in for an omitted client ID. No real one contains NUL, and no topic does.
 const UNNAMED_CLIENT: &str = "\0";
@@ -134,6 +134,9 @@ async fn add_rule(
     let NewRule {
         first, priority, ..
     } = request;
+    if let Some(user) = &request.user {
+        check_not_login(&node, scope.tenant, user)?;
+    }
     let rule = parse_rule(request)?;
     let policy = current_policy(&node).await?;
     let first_rule = !policy.settings_of(tenant).denies_by_default;
@@ -221,6 +224,9 @@ async fn update_rule(
     if request == RuleUpdate::default() {
         let problem = Problem::usage("there is nothing to change");
         return Err(problem.with_hint("give the parts of the rule that are to change"));
+    }
+    if let Some(user) = &request.user {
+        check_not_login(&node, scope.tenant, user)?;
     }
     let tenant = scope.tenant;
     let id = rule_id(tenant, number)?;
@@ -391,6 +397,9 @@ async fn check_acl(
     scope: Scope,
     QueryParams(request): QueryParams<AclCheck>,
 ) -> Result<Json<AclCheckResult>, Problem> {
+    if let Some(user) = &request.user {
+        check_not_login(&node, scope.tenant, user)?;
+    }
     let policy = local_policy(&node)?;
     let now = node.time_of_day();
     let catalog = node.view(|view| view.catalog().clone())?;

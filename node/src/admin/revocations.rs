@@ -28,7 +28,7 @@ use super::local_node::{HandlerState, LocalNode, Router};
 use super::objects::held_back::{self, Authors};
 use super::objects::messages::resolve_matching;
 use super::scope::Scope;
-use super::users::parse_name;
+use super::users::{check_not_login, parse_name};
 
 /// Ends before the client's timeout.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(500);
@@ -90,6 +90,7 @@ async fn revoke_user(
     JsonBody(request): JsonBody<RevokeRequest>,
 ) -> Result<Json<UserRevoked>, Problem> {
     let name = parse_name(scope.tenant, &request.name)?;
+    check_not_login(&node, scope.tenant, &request.name)?;
     if name.is_source() {
         let problem =
             Problem::usage("this is the name of a source, with which no client can log in");
@@ -136,6 +137,9 @@ async fn reinstate_user(
     JsonBody(request): JsonBody<ReinstateRequest>,
 ) -> Result<Json<Applied>, Problem> {
     let name = parse_name(scope.tenant, &request.name)?;
+    if local_policy(&node)?.revoked_user(&name).is_none() {
+        check_not_login(&node, scope.tenant, &request.name)?;
+    }
     require_finalized(&node, "users cannot be reinstated").await?;
     let (target, edit) = if request.undo {
         (format!("{name} (undo)"), Edit::UndoRevocation { name })

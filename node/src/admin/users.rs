@@ -350,6 +350,29 @@ pub(super) fn parse_name(tenant: TenantId, name: &str) -> Result<UserName, Probl
     UserName::in_tenant(tenant, name).map_err(Problem::usage)
 }
 
+/// Fails if `name` is the login `TENANT:NAME` of a stored user, which a request that takes it as a
+/// name would not affect. Any other name passes, because a token or certificate may have it.
+pub(super) fn check_not_login(
+    node: &LocalNode,
+    tenant: TenantId,
+    name: &str,
+) -> Result<(), Problem> {
+    let policy = local_policy(node)?;
+    let (owner, plain) = policy.tenants().split_login(name);
+    // A tenant must not learn of another's users.
+    let is_visible = tenant.is_default() || tenant == owner;
+    let is_stored = |tenant: TenantId, name: &str| {
+        UserName::in_tenant(tenant, name).is_ok_and(|name| policy.user(&name).is_some())
+    };
+    if !is_visible || !is_stored(owner, plain) || is_stored(tenant, name) {
+        return Ok(());
+    }
+    let owner = policy.tenants().name_of(owner).unwrap_or_default();
+    let error = format!("{name:?} is a login, not a user name");
+    let hint = format!("name the user {plain:?}, and give `--tenant {owner}`");
+    Err(Problem::usage(error).with_hint(hint))
+}
+
 #[cfg(test)]
 mod tests {
     use std::assert_matches;

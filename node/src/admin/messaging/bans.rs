@@ -15,6 +15,7 @@ use crate::admin::access::confirm;
 use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, Router};
 use crate::admin::scope::Scope;
+use crate::admin::users::check_not_login;
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -74,6 +75,9 @@ async fn ban(
     JsonBody(request): JsonBody<BanRequest>,
 ) -> Result<StatusCode, Problem> {
     let subject = parse_subject(scope.tenant, &request.subject)?;
+    if let Some(name) = request.subject.strip_prefix("user:") {
+        check_not_login(&node, scope.tenant, name)?;
+    }
     let now = node.cluster.clock().now();
     let until = request
         .ttl_s

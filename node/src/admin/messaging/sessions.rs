@@ -36,6 +36,7 @@ use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::problems::unexpected_response;
 use crate::admin::scope::Scope;
 use crate::admin::search::Search;
+use crate::admin::users::check_not_login;
 
 /// How long a request waits for sessions to be deleted or handed over. With the wait for the
 /// confirmation that follows, it ends before the client's timeout.
@@ -109,6 +110,9 @@ async fn drop_sessions(
     let sessions = node.read(ClusterState::sessions_snapshot).await?;
     let counted = user.clone();
     let dropped = blocking(move || Ok(sessions.count_of(&counted))).await?;
+    if dropped == 0 {
+        check_not_login(&node, scope.tenant, &query.user)?;
+    }
     let target = format!("user {user} (sessions: {dropped})");
     let command = Command::DropSessions { user: user.clone() };
     let (committed, _) = node
@@ -259,6 +263,7 @@ async fn transfer_session(
 ) -> Result<Json<Applied>, Problem> {
     let client = ClientId::in_tenant(scope.tenant, &request.client).map_err(Problem::usage)?;
     let user = UserName::in_tenant(scope.tenant, &request.to_user).map_err(Problem::usage)?;
+    check_not_login(&node, scope.tenant, &request.to_user)?;
     let command = Command::TransferSession {
         client: client.clone(),
         user: user.clone(),

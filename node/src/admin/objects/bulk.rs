@@ -19,6 +19,7 @@ use crate::admin::caller::Caller;
 use crate::admin::discard::{self, Loss, uncounted};
 use crate::admin::local_node::LocalNode;
 use crate::admin::scope::Scope;
+use crate::admin::users::check_not_login;
 
 /// Leaves a margin before the timeout of `discard::check`.
 const COUNT_TIME_LIMIT: Duration = Duration::from_secs(7);
@@ -66,6 +67,11 @@ pub(super) async fn run(
         audit_action: operation.audit_action(kind),
         needs_room: retry::needs_room(node, &object)?,
     };
+    if let Some(user) = &query.user
+        && !object.spec.spans_tenants()
+    {
+        check_not_login(node, scope.tenant, user)?;
+    }
     let selected = Selected::parse(&Audience::of(node, &object)?, operation, query)?;
     run_on(node, caller, subject, operation, selected).await
 }
@@ -170,6 +176,9 @@ pub(super) async fn cancel_delayed(
     let operation = Operation::PurgeMessages;
     let mut selected = match cancellation {
         Cancellation::Matching(query) => {
+            if let Some(user) = &query.user {
+                check_not_login(node, tenant, user)?;
+            }
             Selected::parse(&Audience::Tenant(tenant), operation, query)?
         }
         Cancellation::Message(id) => Selected {

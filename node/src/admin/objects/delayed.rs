@@ -30,6 +30,7 @@ use crate::admin::caller::Caller;
 use crate::admin::discard;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::scope::Scope;
+use crate::admin::users::check_not_login;
 
 /// A listing counts a tenant's messages for this long.
 const COUNT_TIME_LIMIT: Duration = Duration::from_secs(2);
@@ -209,6 +210,7 @@ async fn release_delayed(
     JsonBody(request): JsonBody<ReleaseRequest>,
 ) -> Result<Json<DelayedReleased>, Problem> {
     let name = UserName::in_tenant(scope.tenant, &request.user).map_err(Problem::usage)?;
+    check_not_login(&node, scope.tenant, &request.user)?;
     require_finalized(&node, "delayed messages cannot be released").await?;
     let edit = Edit::ReleaseDelayed { name: name.clone() };
     // Counted first, because an overdue message can be published as soon as it is released.
