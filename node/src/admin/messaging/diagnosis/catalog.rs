@@ -321,7 +321,8 @@ pub(super) fn backlog_loss(cause: DropCause) -> Finding {
             BACKLOG_OVER_QUOTA,
             "Its oldest messages were dropped because its backlog reached its quota",
             "Reconnect it sooner, or raise `sessions.max_backlog_messages` and \
-             `sessions.max_backlog_bytes`.",
+             `sessions.max_backlog_bytes`. In a tenant, also check what fills the quota of stored \
+             bytes with `quorate tenant show`.",
         ),
         DropCause::Lost => (
             "backlog_damaged",
