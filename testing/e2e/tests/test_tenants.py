@@ -962,6 +962,52 @@ def test_storage_quota_spares_others(new_tenant):
     other.api.post("/streams", stream)
 
 
+def leave_backlog(tenant, count):
+    """Each message takes about 10 KB."""
+    tenant.leave_session("absent", "kept")
+    publisher = tenant.connect("publisher")
+    for _ in range(count):
+        publisher.publish("kept", os.urandom(10_000))
+
+
+def test_less_room_for_backlogs_needs_confirmation(cluster, operator, new_tenant):
+    tenant = new_tenant(max_stored_bytes="1GB")
+    leave_backlog(tenant, 150)
+    tenant.update(max_stored_bytes="2MB")
+    small = {"name": "small", "topics": ["a"], "max_bytes": "64KB"}
+    tenant.api.post("/streams", small)
+
+    # 1 MB holds about 100 of the messages, and what 1500 KB leave of 2 MB about 50.
+    large = {"name": "large", "topics": ["a"], "max_bytes": "1500KB"}
+    declared = "[[stream]]\nname = 'large'\ntopics = ['a']\nmax_bytes = '1500KB'"
+    for api, method, path, body, expected in [
+        (operator, "PATCH", f"/tenants/{tenant.name}", {"max_stored_bytes": "1MB"}, 50),
+        (tenant.api, "POST", "/streams", large, 100),
+        (tenant.api, "PATCH", "/streams/small", {"max_bytes": "1500KB"}, 100),
+        (tenant.api, "POST", "/declarations/import", declared, 100),
+    ]:
+        refusal = api.send(method, API + path, body=body)
+        assert refusal.status == 409, (path, refusal.text)
+        assert refusal.json()["discards"]["messages"] == pytest.approx(expected, abs=15), path
+    impossible = tenant.api.send("POST", f"{API}/streams", body=large | {"max_bytes": "3MB"})
+    assert "limit of" in impossible.text
+    assert tenant.api.get("/session", client="absent")["backlog"]["messages"] == 150
+
+    cli = cluster.cores[0].cli
+    cli("stream", "create", "large", "-ta", "--max-bytes=1500KB", "--tenant", tenant.name, "--yes")
+    cli("tenant", "update", tenant.name, "--max-stored-bytes=1MB", "--yes")
+
+
+def test_deletion_counts_the_latest_messages(operator, new_tenant):
+    tenant = new_tenant()
+    leave_backlog(new_tenant(), 1)
+    leave_backlog(tenant, 4)
+    tenant.connect("scheduler").publish("$delayed/3600/later", b"")
+    refusal = operator.send("DELETE", f"{API}/tenants/{tenant.name}")
+    assert "shared subscriptions: 4, delayed messages: 1" in refusal.text
+    assert refusal.json()["discards"]["messages"] == 5
+
+
 @pytest.mark.parametrize("quota", [{"max_message_rate": 1}, {"max_byte_rate": 100}], ids=str)
 def test_rate_quota_holds_back_only_its_tenant(new_tenant, quota):
     """At these rates, the messages take a quarter of an hour, and much longer than any timeout."""

@@ -71,6 +71,36 @@ fn changes_ask_only_if_they_would_discard_messages() {
 }
 
 #[test]
+fn transfer_asks_if_the_session_loses_its_protection() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("access.toml");
+    fs::write(&file, "[[user]]\nname = 'ann'\npassword = 'secret'\n").unwrap();
+    let settings = vec![
+        format!("auth.file={}", file.display()),
+        String::from("sessions.refuse_when_full=user:ann,user:bob"),
+        String::from("sessions.max_backlog_messages=2"),
+    ];
+    let node = Node::start_serving(dir.path(), "solo", settings);
+    wait_for_text(&["ann"], || Ok(node.cli("user list").stdout));
+    let mut client = connect_with(node.mqtt_address(), &login("ann"));
+    client.subscribe_to("t", QoS::AtLeastOnce);
+    client.disconnect();
+    let publisher = Connect {
+        client_id: "publisher",
+        ..login("ann")
+    };
+    let mut publisher = connect_with(node.mqtt_address(), &publisher);
+    for _ in 0..5 {
+        publisher.publish(&message("t", QoS::AtLeastOnce, b"kept"));
+    }
+
+    node.cli("session transfer meter --to-user bob")
+        .expect_success();
+    assert_asks(&node, "session transfer meter --to-user eve", "3 messages");
+    assert_asks(&node, "session drop meter", "discards 5 messages");
+}
+
+#[test]
 fn join_says_how_many_messages_it_would_wipe() {
     let dir = tempfile::tempdir().unwrap();
     let target = Node::start_standalone(dir.path(), "core1");
