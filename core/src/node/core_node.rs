@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join, join_all};
 use quorate_conf::SessionsConfig;
+use quorate_model::access::UserName;
 use quorate_model::admin::AuditRecord;
 use quorate_model::cluster::event::Event;
 use quorate_model::cluster::node_name::NodeName;
@@ -610,6 +611,32 @@ impl CoreNode {
             return Some(0);
         };
         Box::pin(accountant::preview(&active.log_server, limits)).await
+    }
+
+    /// Like [`Self::messages_beyond`], if the backlogs of `tenant` were limited to `max_bytes`.
+    pub async fn messages_beyond_tenant_limit(
+        &self,
+        tenant: TenantId,
+        max_bytes: u64,
+    ) -> Option<u64> {
+        let Some(active) = self.active() else {
+            return Some(0);
+        };
+        let log = &active.log_server;
+        Box::pin(accountant::preview_tenant_limit(log, tenant, max_bytes)).await
+    }
+
+    /// Like [`Self::messages_beyond`], if `session` were disconnected and given to `user`.
+    pub async fn messages_lost_by_transfer(
+        &self,
+        session: &ReaderId,
+        user: &UserName,
+    ) -> Option<u64> {
+        let Some(active) = self.active() else {
+            return Some(0);
+        };
+        let log = &active.log_server;
+        Box::pin(accountant::preview_transfer(log, session, user)).await
     }
 
     /// Puts `config` into force, even if that discards messages.

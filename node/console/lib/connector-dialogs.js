@@ -56,7 +56,8 @@ export function createConnector(kind) {
   connectorDialog(kind, defaultValues(kind), {
     title: `Create ${kind}`,
     action: 'Create',
-    send: ({ no_test }, settings) => api.post(`${kind}s`, settings, { query: { no_test } }),
+    send: ({ no_test, force }, settings) =>
+      api.post(`${kind}s`, settings, { query: { no_test, force } }),
     done: (object) => showCreated(present(object)),
   });
 }

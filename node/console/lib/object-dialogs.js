@@ -95,7 +95,7 @@ export function createObject(kind) {
         }),
     ],
     action: 'Create',
-    submit: (values) => api.post(`${kind}s`, toSettings(values)),
+    submit: (values, force) => api.post(`${kind}s`, toSettings(values), { query: { force } }),
     done: showCreated,
   });
 }

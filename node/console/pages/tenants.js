@@ -164,9 +164,14 @@ function editTenant(tenant) {
     text: ['The settings of ', h('strong', untrusted(tenant.name)), '.'],
     fields: settingFields(initial, tenant.ca_fingerprints),
     action: 'Save',
-    /** @param {FormValues} values */
-    submit: (values) =>
-      api.patch(`tenants/${segment(tenant.name)}`, toRequest(changedValues(values, initial))),
+    /**
+     * @param {FormValues} values
+     * @param {boolean} force
+     */
+    submit(values, force) {
+      const request = toRequest(changedValues(values, initial));
+      return api.patch(`tenants/${segment(tenant.name)}`, request, { query: { force } });
+    },
     done: 'Tenant updated',
   });
 }

@@ -10,6 +10,8 @@ use std::time::Duration;
 use quorate_admin::api::{Code, Discards, Problem};
 use quorate_conf::SessionsConfig;
 use quorate_model::access::UserName;
+use quorate_model::ids::TenantId;
+use quorate_model::quota::tenant_backlog_limit;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::ClusterState;
@@ -147,6 +149,22 @@ pub(super) async fn total_backlog(node: &LocalNode) -> Result<u64, Problem> {
     backlog(node, &readers).await
 }
 
+/// The messages that wait for a tenant's sessions and groups. `None` if they cannot be counted in
+/// time.
+pub(super) async fn tenant_backlog(node: &LocalNode, tenant: TenantId) -> Option<u64> {
+    let count = async {
+        let sessions = node.read(ClusterState::sessions_snapshot).await?;
+        let readers = blocking(move || {
+            let mut readers = sessions.reader_ids();
+            readers.retain(|reader| reader.tenant() == tenant);
+            Ok(readers)
+        })
+        .await?;
+        backlog(node, &readers).await
+    };
+    timeout(COUNT_TIMEOUT, Box::pin(count)).await.ok()?.ok()
+}
+
 async fn of_readers(
     node: &LocalNode,
     sessions: &[ReaderId],
@@ -189,5 +207,74 @@ pub(super) async fn of_limits(node: &LocalNode, limits: &SessionsConfig) -> Resu
     let messages = core.messages_beyond(limits).await.ok_or_else(uncounted)?;
     Ok(Loss::new(messages, |messages| {
         format!("the new limits discard about {messages} of sessions and shared subscriptions")
+    }))
+}
+
+/// What the limits on backlogs would discard once the session of `client` belongs to `user`.
+pub(super) async fn of_transfer(
+    node: &LocalNode,
+    client: &ClientId,
+    user: &UserName,
+) -> Result<Loss, Problem> {
+    let session = ReaderId::Session(client.clone());
+    let messages = node.core()?.messages_lost_by_transfer(&session, user).await;
+    Ok(Loss::new(messages.ok_or_else(uncounted)?, |messages| {
+        format!(
+            "`sessions.refuse_when_full` does not protect the new user, so the limits on backlogs \
+             discard about {messages}"
+        )
+    }))
+}
+
+/// The figures that determine how much room a tenant's backlogs have.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TenantStorage {
+    tenant: TenantId,
+    has_consumers: bool,
+    pub(super) max_stored_bytes: Option<u64>,
+    /// Retained messages, sessions, wills, and what the objects reserve.
+    pub(super) state_bytes: u64,
+}
+
+impl TenantStorage {
+    pub(super) async fn read(node: &LocalNode, tenant: TenantId) -> Result<Self, Problem> {
+        node.read(|state| {
+            let view = state.view();
+            let clients = state.clients_of(tenant);
+            let reserved = view.catalog().usage_of(tenant).reserved_bytes();
+            let used = view.retained_of(tenant).bytes + clients.session_bytes + clients.will_bytes;
+            Self {
+                tenant,
+                has_consumers: clients.session_bytes > 0,
+                max_stored_bytes: view.policy().tenants().quotas(tenant).max_stored_bytes,
+                state_bytes: reserved.saturating_add(used),
+            }
+        })
+        .await
+    }
+
+    fn backlog_limit(self) -> u64 {
+        let limit = |quota| tenant_backlog_limit(quota, self.state_bytes);
+        self.max_stored_bytes.map_or(u64::MAX, limit)
+    }
+}
+
+/// What the tenant's backlogs would lose at once, if its storage changed from `old` to `new`.
+pub(super) async fn of_tenant_storage(
+    node: &LocalNode,
+    old: TenantStorage,
+    new: TenantStorage,
+) -> Result<Loss, Problem> {
+    let limit = new.backlog_limit();
+    if !new.has_consumers || limit >= old.backlog_limit() {
+        return Ok(Loss::default());
+    }
+    let core = node.core()?;
+    let messages = core.messages_beyond_tenant_limit(new.tenant, limit).await;
+    Ok(Loss::new(messages.ok_or_else(uncounted)?, |messages| {
+        format!(
+            "the tenant's quota then leaves {limit} bytes for backlogs, which discards about \
+             {messages} of sessions and shared subscriptions"
+        )
     }))
 }

@@ -20,6 +20,7 @@ use utoipa_axum::routes;
 
 use super::access::{apply, current_policy, require_finalized};
 use super::caller::Caller;
+use super::discard::{Loss, TenantStorage};
 use super::local_node::{HandlerState, LocalNode, Router};
 use super::scope::{Scope, unknown_tenant};
 use super::search::Search;
@@ -126,7 +127,7 @@ async fn get_tenant(
     patch,
     path = "/api/v1/tenants/{name}",
     tag = "tenants",
-    params(("name" = String, Path, description = "Tenant name")),
+    params(("name" = String, Path, description = "Tenant name"), DiscardOptions),
     request_body = TenantRequest,
     responses((status = OK, body = TenantInfo), Problem)
 )]
@@ -142,6 +143,10 @@ async fn update_tenant(
     let tenant = current(&node, &name).await?;
     let id = tenant.id;
     let settings = updated(tenant.settings.clone(), &request)?;
+    let quota = settings.quotas.max_stored_bytes;
+    if quota != tenant.settings.quotas.max_stored_bytes {
+        discard::check(&caller, quota_loss(&node, id, quota)).await?;
+    }
     if settings != tenant.settings {
         let target = audit_target(&name, &tenant.settings, &settings);
         let edit = TenantEdit::Update {
@@ -183,9 +188,7 @@ async fn delete_tenant(
     let mut found = info(&tenant);
     if tenant.state != TenantState::Deleting {
         if !caller.may_discard {
-            add_usage(&node, std::slice::from_mut(&mut found)).await;
-            let held = objects::held_by_tenant(&node, tenant.id).await;
-            return Err(discard::refusal(describe_loss(&found, held), None));
+            return Err(Box::pin(deletion_refusal(&node, &tenant)).await);
         }
         let edit = TenantEdit::SetState {
             id: tenant.id,
@@ -267,28 +270,51 @@ async fn release_cas(
     }))
 }
 
-/// `held` is the number of messages in its objects, if that is known.
-fn describe_loss(tenant: &TenantInfo, held: Option<u64>) -> String {
+/// Says what deleting the tenant would discard.
+async fn deletion_refusal(node: &LocalNode, tenant: &Tenant) -> Problem {
+    let ids = [tenant.id];
+    let (usages, held, backlog, delayed) = tokio::join!(
+        usage(node, &ids),
+        objects::held_by_tenant(node, tenant.id),
+        discard::tenant_backlog(node, tenant.id),
+        objects::delayed::count_all(node, tenant.id),
+    );
     let name = &tenant.name;
     let loss =
         format!("this deletes the tenant `{name}` with all its messages, keys and operators");
-    let Some(usage) = &tenant.usage else {
-        return loss;
+    let Some(usage) = usages.unwrap_or_default().pop() else {
+        return discard::refusal(loss, None);
     };
-    let stored = usage.stored_bytes;
-    format!(
+    let text =
+        |count: Option<u64>| count.map_or_else(|| String::from("unknown"), |n| n.to_string());
+    let error = format!(
         "{loss} (connections: {}, sessions: {}, users: {}, rules: {}, retained messages: {}, \
          streams, queues, sinks and sources: {}, messages in those: {}, \
-         bytes of sessions' backlogs and delayed messages: {})",
+         messages of sessions and shared subscriptions: {}, delayed messages: {})",
         usage.connections,
         usage.sessions,
         usage.users,
         usage.rules,
         usage.retained_messages,
         usage.objects,
-        held.map_or_else(|| String::from("unknown"), |count| count.to_string()),
-        stored.backlog + stored.delayed,
-    )
+        text(held),
+        text(backlog),
+        text(delayed),
+    );
+    let counts = [Some(usage.retained_messages), held, backlog, delayed];
+    discard::refusal(error, counts.into_iter().sum())
+}
+
+/// What changing the tenant's `max_stored_bytes` to `quota` would discard.
+async fn quota_loss(
+    node: &LocalNode,
+    tenant: TenantId,
+    quota: Option<u64>,
+) -> Result<Loss, Problem> {
+    let old = TenantStorage::read(node, tenant).await?;
+    let mut new = old;
+    new.max_stored_bytes = quota;
+    discard::of_tenant_storage(node, old, new).await
 }
 
 async fn commit(

@@ -46,6 +46,8 @@ pub(super) enum TenantCommand {
         /// Also resume the tenant
         #[arg(long)]
         resume: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Disconnect and refuse a tenant's clients, keys and operators, but keep its data
     Suspend(Target),
@@ -169,6 +171,7 @@ pub(super) async fn run(
             no_ca,
             suspend,
             resume,
+            consent,
         } => {
             let mut request = settings.request()?;
             if no_targets {
@@ -186,7 +189,7 @@ pub(super) async fn run(
                 let hint = "see `quorate tenant update --help` for the settings";
                 return Err(Failure::usage("there is nothing to change", hint));
             }
-            update(&client, &target, &request, "updated", output).await?;
+            update(&client, &target, &request, "updated", consent, output).await?;
             if request.ca.is_some() {
                 output.hint(
                     "the certificates of a former CA are refused; to let them enter the default \
@@ -196,10 +199,28 @@ pub(super) async fn run(
             Ok(())
         }
         TenantCommand::Suspend(target) => {
-            update(&client, &target, &suspension(true), "suspended", output).await
+            let request = suspension(true);
+            update(
+                &client,
+                &target,
+                &request,
+                "suspended",
+                Consent::default(),
+                output,
+            )
+            .await
         }
         TenantCommand::Resume(target) => {
-            update(&client, &target, &suspension(false), "resumed", output).await
+            let request = suspension(false);
+            update(
+                &client,
+                &target,
+                &request,
+                "resumed",
+                Consent::default(),
+                output,
+            )
+            .await
         }
         TenantCommand::Delete { name, consent } => delete(&client, &name, consent, output).await,
         TenantCommand::FormerCas(page) => {
@@ -229,10 +250,14 @@ async fn update(
     target: &Target,
     request: &TenantRequest,
     verb: &str,
+    consent: Consent,
     output: &Output,
 ) -> Result<(), Failure> {
-    let change = client.update_tenant(&target.name, request);
-    let tenant = with_spinner(APPLYING, change, output).await?;
+    let send = async |client: &AdminClient| {
+        let change = client.update_tenant(&target.name, request);
+        with_spinner(APPLYING, change, output).await
+    };
+    let tenant = consent.request(client, output, send).await?;
     let stored_bytes = used(&tenant, |usage| usage.stored_bytes.total);
     if request.max_stored_bytes.is_some()
         && let Some((stored_bytes, limit)) = stored_bytes.zip(tenant.quotas.max_stored_bytes)

@@ -100,9 +100,73 @@ pub(crate) async fn preview(log: &LogServer, new: &SessionsConfig) -> Option<u64
     if lowers_quota {
         messages = round.enforce_quota(&sizes).await.ok()?.max(messages);
     }
+    if ends_protection {
+        messages = round
+            .count_beyond_tenant_limits(&sizes)
+            .await?
+            .max(messages);
+    }
     if lowers_age {
         let cutoff = round.now.minus_millis(new.message_age_ms);
         messages = round.count_until(&sizes, cutoff).await.ok()?.max(messages);
+    }
+    Some(messages)
+}
+
+/// Like [`preview`], if the backlogs of `tenant` were limited to `max_bytes`.
+pub(crate) async fn preview_tenant_limit(
+    log: &LogServer,
+    tenant: TenantId,
+    max_bytes: u64,
+) -> Option<u64> {
+    let core = log.peers.core();
+    if core.read_local(|state| state.view().log_layout().is_none()) {
+        return Some(0);
+    }
+    let mut round = core.read_local(|state| Round::new(log, state))?;
+    round.mode = Mode::Preview;
+    round.tenant_limits = BTreeMap::from([(tenant, max_bytes)]);
+    let sizes = try_join_all(round.sizes());
+    let sizes = sizes.await.ok()?;
+    round.count_beyond_tenant_limits(&sizes).await
+}
+
+/// Like [`preview`], if `session` were disconnected and given to `user`.
+pub(crate) async fn preview_transfer(
+    log: &LogServer,
+    session: &ReaderId,
+    user: &UserName,
+) -> Option<u64> {
+    let core = log.peers.core();
+    if core.read_local(|state| state.view().log_layout().is_none()) {
+        return Some(0);
+    }
+    let mut round = core.read_local(|state| Round::new(log, state))?;
+    round.mode = Mode::Preview;
+    let previous = round.sessions.user_of(session);
+    let [was_protected, is_protected] = [previous.as_ref(), Some(user)].map(|user| {
+        round
+            .limits
+            .is_protected(&Holder::of(session, user), session)
+    });
+    let quota = round.limits.quota;
+    let may_drop = was_protected || quota != BacklogSize::UNLIMITED;
+    if previous.as_ref() == Some(user) || is_protected || !may_drop {
+        return Some(0);
+    }
+
+    let sizes = try_join_all(round.sizes());
+    let sizes = sizes.await.ok()?;
+    let shards: Vec<u8> = stored_shards(&sizes).collect();
+    let payers = [(session, Allowance::Quota(quota))];
+    let dropped = round.drop_oldest(&payers, &shards, Timestamp::NEVER, DropCause::BacklogQuota);
+    let mut messages = dropped.await.ok()?;
+    if was_protected {
+        round.limits.unprotected = Some(session.clone());
+        round.tenant_limits.retain(|id, _| *id == session.tenant());
+        let beyond_budget = round.enforce_budget(&sizes).await.ok()?.dropped;
+        let beyond_tenant_limit = round.count_beyond_tenant_limits(&sizes).await?;
+        messages = messages.max(beyond_budget).max(beyond_tenant_limit);
     }
     Some(messages)
 }
@@ -139,6 +203,8 @@ struct Limits {
     protected: Vec<ConsumerPattern>,
     /// For each offline session, in all shards together.
     quota: BacklogSize,
+    /// In a preview, the session that is about to lose its protection.
+    unprotected: Option<ReaderId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -224,7 +290,7 @@ impl Accountant {
             outcome.is_final &= round.enforce_quota(&inputs.sizes).await? == 0;
         }
         if may_exceed_tenant {
-            outcome.is_final &= round.enforce_tenant_limits(&inputs.sizes).await?;
+            outcome.is_final &= round.enforce_tenant_limits(&inputs.sizes).await?.is_final;
         }
         if outcome.dropped > 0 {
             self.urgent_until = Some(Instant::now() + URGENT_TIME);
@@ -271,10 +337,14 @@ impl Limits {
                 bytes: limits.backlog_bytes,
                 ..BacklogSize::UNLIMITED
             },
+            unprotected: None,
         }
     }
 
     fn is_protected(&self, holder: &Holder, consumer: &ReaderId) -> bool {
+        if self.unprotected.as_ref() == Some(consumer) {
+            return false;
+        }
         let mut patterns = self.protected.iter();
         patterns.any(|pattern| pattern.matches(consumer, holder.user()))
     }
@@ -373,13 +443,18 @@ impl<'a> Round<'a> {
         Ok(try_join_all(surveys).await?)
     }
 
+    /// The time of the newest messages that count towards the budget and the tenants' limits.
+    fn counted_until(&self) -> Timestamp {
+        match self.mode {
+            Mode::Enforce => self.now.minus_millis(SETTLING_MS),
+            Mode::Preview => Timestamp::NEVER,
+        }
+    }
+
     /// Keeps the needed messages of the fullest core within the budget.
     async fn enforce_budget(&self, sizes: &[ShardSize]) -> Result<Outcome, RetentionError> {
         let budget = self.limits.budget;
-        let until = match self.mode {
-            Mode::Enforce => self.now.minus_millis(SETTLING_MS),
-            Mode::Preview => Timestamp::NEVER,
-        };
+        let until = self.counted_until();
         let surveys = self.survey(sizes, until, None).await?;
         let (shards, live_bytes) = self.fullest(|shard| surveys[shard].live_bytes);
         let holders = fair_share::merge(shards.iter().map(|shard| &surveys[usize::from(*shard)]));
@@ -515,10 +590,9 @@ impl<'a> Round<'a> {
         dropped.await
     }
 
-    /// Cuts the largest unprotected backlogs of each tenant that exceeds its limit. Returns whether
-    /// another round would do nothing.
-    async fn enforce_tenant_limits(&self, sizes: &[ShardSize]) -> Result<bool, RetentionError> {
-        let until = self.now.minus_millis(SETTLING_MS);
+    /// Cuts the largest unprotected backlogs of each tenant that exceeds its limit.
+    async fn enforce_tenant_limits(&self, sizes: &[ShardSize]) -> Result<Outcome, RetentionError> {
+        let until = self.counted_until();
         let surveys = self.survey(sizes, until, None).await?;
         let mut holders = fair_share::merge(surveys.iter());
         let is_protected = |holder: &_, consumer: &_| self.limits.is_protected(holder, consumer);
@@ -533,10 +607,29 @@ impl<'a> Round<'a> {
             payers.push((cut.consumer, allowance));
         }
         let shards: Vec<u8> = stored_shards(sizes).collect();
-        self.drop_oldest(&payers, &shards, until, DropCause::BacklogQuota)
+        let dropped = self
+            .drop_oldest(&payers, &shards, until, DropCause::BacklogQuota)
             .await?;
         let is_settled = surveys.iter().all(|survey| !survey.has_newer_messages);
-        Ok(is_settled && payers.is_empty())
+        Ok(Outcome {
+            live_bytes: surveys.iter().map(|survey| survey.live_bytes).sum(),
+            dropped,
+            is_final: is_settled && payers.is_empty(),
+        })
+    }
+
+    /// For a preview. Surveys the shards only if a tenant can exceed its limit.
+    async fn count_beyond_tenant_limits(&self, sizes: &[ShardSize]) -> Option<u64> {
+        let total_bytes: u64 = sizes.iter().map(|size| size.stored_bytes).sum();
+        if self
+            .tenant_limits
+            .values()
+            .all(|limit| total_bytes <= *limit)
+        {
+            return Some(0);
+        }
+        let outcome = self.enforce_tenant_limits(sizes).await.ok()?;
+        Some(outcome.dropped)
     }
 
     /// Counts the waiting messages up to the time `until`.

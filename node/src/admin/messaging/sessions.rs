@@ -274,11 +274,12 @@ async fn transfer_session(
         let hint = "upgrade all nodes, and run `quorate cluster upgrade finalize`";
         return Err(Problem::new(Code::NotAllowed, error).with_hint(hint));
     }
-    discard::check(
-        &caller,
-        unreadable_backlog(&node, client.clone(), user.clone()),
-    )
-    .await?;
+    let count = async {
+        let mut loss = unreadable_backlog(&node, client.clone(), user.clone()).await?;
+        loss.include(discard::of_transfer(&node, &client, &user).await?);
+        Ok(loss)
+    };
+    discard::check(&caller, count).await?;
     let target = format!("{client} to user {user}");
     node.commit(&caller, "session.transfer", target, command)
         .await?;

@@ -209,6 +209,10 @@ pub(super) async fn create(
     let change = Change::create(name.clone(), spec, catalog.schemas(), version)?;
     // A test can create a table, so it is skipped if the creation is going to be rejected.
     let exists = catalog.find(kind, &name).is_some();
+    if !exists {
+        let changes = slice::from_ref(&change);
+        discard::check(caller, loss::of_changes(node, &catalog, changes)).await?;
+    }
     let mut needed_move = None;
     if !test.no_test
         && !exists

@@ -89,6 +89,17 @@ async fn count(node: &LocalNode, tenant: TenantId) -> Result<Amount, Problem> {
     })
 }
 
+/// The number of a tenant's delayed messages. `None` if they cannot be counted in time.
+pub(in crate::admin) async fn count_all(node: &LocalNode, tenant: TenantId) -> Option<u64> {
+    let object = ObjectId::DELAYED;
+    let scan = Scan::new(node, object, Selection::Waiting, all_of(tenant), None).await;
+    let mut scan = scan.ok()?;
+    let result = scan
+        .run_for(node, BulkAction::Count, COUNT_TIME_LIMIT)
+        .await;
+    (result.is_ok() && scan.is_done()).then_some(scan.count)
+}
+
 /// Removes all delayed messages of a tenant, one page in each step. A broker drops any that is
 /// stored afterwards once it is due.
 pub(in crate::admin) async fn purge_tenant(

@@ -1,5 +1,6 @@
 //! Counts the messages that a change to objects would discard or alter, for `discard::check`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -18,7 +19,7 @@ use super::consumers;
 use super::declarations::Change;
 use super::edits::Backlog;
 use super::messages::{self, malformed_response};
-use crate::admin::discard::{Loss, uncounted};
+use crate::admin::discard::{self, Loss, TenantStorage, uncounted};
 use crate::admin::local_node::LocalNode;
 
 const COUNT_TIME_LIMIT: Duration = Duration::from_secs(3);
@@ -55,6 +56,49 @@ pub(super) async fn of_changes(
                 total.include(consumers::of_new_topics(node, object, spec).boxed().await?);
             }
         }
+    }
+    total.include(of_reservations(node, catalog, changes).boxed().await?);
+    Ok(total)
+}
+
+/// What objects reserve of their tenant's quota is no longer available to its backlogs.
+async fn of_reservations(
+    node: &LocalNode,
+    catalog: &Catalog,
+    changes: &[Change],
+) -> Result<Loss, Problem> {
+    let mut growths = BTreeMap::<TenantId, i128>::new();
+    for change in changes {
+        let (old, new) = match &change.command {
+            CatalogCommand::Create { name, spec, .. } => {
+                *growths.entry(name.tenant()).or_default() += i128::from(spec.reserved_bytes());
+                continue;
+            }
+            CatalogCommand::Update { id, spec, .. } => (catalog.get(*id), spec.reserved_bytes()),
+            CatalogCommand::Delete { id } => (catalog.get(*id), 0),
+            _ => continue,
+        };
+        if let Some(old) = old {
+            let growth = i128::from(new) - i128::from(old.spec.reserved_bytes());
+            *growths.entry(old.name.tenant()).or_default() += growth;
+        }
+    }
+
+    let mut total = Loss::default();
+    for (tenant, growth) in growths {
+        if tenant.is_default() || growth <= 0 {
+            continue;
+        }
+        let old = TenantStorage::read(node, tenant).await?;
+        let mut new = old;
+        let growth = u64::try_from(growth).unwrap_or(u64::MAX);
+        new.state_bytes = old.state_bytes.saturating_add(growth);
+        // A sole change that exceeds the quota is rejected. Of several, some may be applied.
+        let exceeds_quota = new.state_bytes > new.max_stored_bytes.unwrap_or(u64::MAX);
+        if exceeds_quota && changes.len() == 1 {
+            continue;
+        }
+        total.include(discard::of_tenant_storage(node, old, new).await?);
     }
     Ok(total)
 }

@@ -54,7 +54,7 @@ async fn list_queues(
 /// Create a queue. It captures every matching message that is published after the response.
 #[utoipa::path(
     post, path = "/api/v1/queues", tag = "streams and queues",
-    params(TenantParam),
+    params(DiscardOptions, TenantParam),
     request_body = ObjectSettings,
     responses((status = CREATED, body = ObjectInfo), Problem)
 )]

@@ -61,7 +61,7 @@ async fn list_sinks(
 /// Create a sink. It captures every matching message that is published after the response.
 #[utoipa::path(
     post, path = "/api/v1/sinks", tag = "sinks and sources",
-    params(TestOptions, TenantParam),
+    params(TestOptions, DiscardOptions, TenantParam),
     request_body = ObjectSettings,
     responses((status = CREATED, body = ObjectInfo), Problem)
 )]

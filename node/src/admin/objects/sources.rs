@@ -54,7 +54,7 @@ async fn list_sources(
 /// Create a source. It publishes as the user `source:NAME`.
 #[utoipa::path(
     post, path = "/api/v1/sources", tag = "sinks and sources",
-    params(TestOptions, TenantParam),
+    params(TestOptions, DiscardOptions, TenantParam),
     request_body = ObjectSettings,
     responses((status = CREATED, body = ObjectInfo), Problem)
 )]

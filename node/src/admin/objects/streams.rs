@@ -61,7 +61,7 @@ async fn list_streams(
 /// Create a stream. It captures every matching message that is published after the response.
 #[utoipa::path(
     post, path = "/api/v1/streams", tag = "streams and queues",
-    params(TenantParam),
+    params(DiscardOptions, TenantParam),
     request_body = ObjectSettings,
     responses((status = CREATED, body = ObjectInfo), Problem)
 )]

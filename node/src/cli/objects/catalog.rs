@@ -128,6 +128,7 @@ impl Catalog<'_> {
         args: NameArgs,
         mut settings: ObjectSettings,
         test: TestOptions,
+        consent: Consent,
     ) -> Result<(), Failure> {
         let kind = self.kind;
         let name = &args.name;
@@ -137,7 +138,8 @@ impl Catalog<'_> {
             return Err(Failure::usage(error, "add --topic FILTER"));
         }
         settings.name = Some(name.clone());
-        let info = self.client.create_object(kind, &settings, test).await?;
+        let send = async |client: &AdminClient| client.create_object(kind, &settings, test).await;
+        let info = consent.request(self.client, self.output, send).await?;
         self.warn_if_failing(&info);
         let text = match kind {
             ObjectType::Stream | ObjectType::Queue if info.original_topics == Some(false) => {

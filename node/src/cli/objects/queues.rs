@@ -21,6 +21,8 @@ pub(in crate::cli) enum QueueCommand {
         /// Keep each publisher's order; cannot be changed later
         #[arg(long)]
         ordered: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// List queues
     List(ListArgs),
@@ -102,11 +104,12 @@ pub(in crate::cli) async fn run(
             target,
             settings,
             ordered,
+            consent,
         } => {
             let mut settings = settings.into_settings();
             settings.ordered = Some(ordered);
             queues
-                .create(target, settings, TestOptions::default())
+                .create(target, settings, TestOptions::default(), consent)
                 .await
         }
         QueueCommand::List(args) => queues.list(args).await,

@@ -43,6 +43,8 @@ pub(in crate::cli) enum SinkCommand {
         all_tenants: bool,
         #[command(flatten)]
         args: SinkArgs,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// List sinks
     List(ListArgs),
@@ -212,13 +214,14 @@ pub(in crate::cli) async fn run(
             from,
             all_tenants,
             args,
+            consent,
         } => {
             let (target, mut settings, test) = args.into_parts()?;
             settings.stream = stream;
             settings.start = from;
             settings.all_tenants = all_tenants.then_some(true);
             complete_certificate_sink(&mut settings);
-            sinks.create(target, settings, test).await
+            sinks.create(target, settings, test, consent).await
         }
         SinkCommand::Update {
             args,

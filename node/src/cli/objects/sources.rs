@@ -14,7 +14,12 @@ use crate::terminal::{Failure, Output};
 pub(in crate::cli) enum SourceCommand {
     /// Create a source, which publishes the messages of an MQTT broker or a Kafka topic
     #[command(override_usage = "quorate source create <NAME> --from <URL> [OPTIONS]")]
-    Create(SourceArgs),
+    Create {
+        #[command(flatten)]
+        args: SourceArgs,
+        #[command(flatten)]
+        consent: Consent,
+    },
     /// List sources
     List(ListArgs),
     /// Show a source's settings and last error
@@ -94,9 +99,9 @@ pub(in crate::cli) async fn run(
         output,
     };
     match command {
-        SourceCommand::Create(args) => {
+        SourceCommand::Create { args, consent } => {
             let (target, settings, test) = args.into_parts()?;
-            sources.create(target, settings, test).await
+            sources.create(target, settings, test, consent).await
         }
         SourceCommand::Update { args, consent } => {
             let (target, settings, test) = args.into_parts()?;

@@ -26,6 +26,8 @@ pub(in crate::cli) enum StreamCommand {
         target: NameArgs,
         #[command(flatten)]
         settings: SubscribableArgs,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Print the offset, time, topic and payload of a stream's messages
     Read(ReadArgs),
@@ -80,9 +82,14 @@ pub(in crate::cli) async fn run(
         output,
     };
     match command {
-        StreamCommand::Create { target, settings } => {
+        StreamCommand::Create {
+            target,
+            settings,
+            consent,
+        } => {
+            let settings = settings.into_settings();
             streams
-                .create(target, settings.into_settings(), TestOptions::default())
+                .create(target, settings, TestOptions::default(), consent)
                 .await
         }
         StreamCommand::Read(args) => tokio::select! {
