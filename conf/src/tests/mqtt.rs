@@ -3,6 +3,7 @@
 use std::num::NonZeroU16;
 
 use quorate_model::access::UserName;
+use quorate_model::ids::TenantId;
 use quorate_model::retained::QoS;
 
 use super::fixture::fixture;
@@ -235,4 +236,12 @@ fn inflight_limit_of_a_user_overrides_that_of_the_listener() {
         let setting = format!("mqtt.max_inflight_by_user={invalid}");
         assert!(fixture().set(&setting).load().is_err(), "{setting}");
     }
+}
+
+#[test]
+fn inflight_limit_without_a_tenant_applies_to_no_user_of_a_tenant() {
+    let file = "[mqtt]\nmax_inflight_by_user = ['a=1', '*=2']";
+    let mqtt = fixture().file(file).config().mqtt;
+    let user = UserName::in_tenant(TenantId::new(1), "a").unwrap();
+    assert_eq!(mqtt.max_inflight_for(Some(&user), None), None);
 }

@@ -74,6 +74,7 @@ impl fmt::Display for ConsumerPattern {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::ids::TenantId;
     use quorate_model::session::client_id::ClientId;
     use quorate_model::topic::filter::TopicFilter;
 
@@ -102,6 +103,20 @@ mod tests {
         }
         for invalid in ["", "orders", "client:", "topic:a", "user:a*b"] {
             invalid.parse::<ConsumerPattern>().unwrap_err();
+        }
+    }
+
+    #[test]
+    fn pattern_without_a_tenant_selects_nothing_of_a_tenant() {
+        let tenant = TenantId::new(1);
+        let session = ReaderId::Session(ClientId::in_tenant(tenant, "orders-1").unwrap());
+        let group = ReaderId::Group(TopicFilter::in_tenant(tenant, "$share/orders-1/#").unwrap());
+        let user = UserName::in_tenant(tenant, "billing").unwrap();
+        for text in ["group:orders-*", "client:*", "client:$*", "user:*", "*"] {
+            let pattern: ConsumerPattern = text.parse().unwrap();
+            for consumer in [&session, &group] {
+                assert!(!pattern.matches(consumer, Some(&user)), "{text}");
+            }
         }
     }
 }

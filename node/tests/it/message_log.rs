@@ -6,6 +6,7 @@ use quorate_mqtt::version::Version;
 
 use crate::support::client::{connect_v5, message};
 use crate::support::cluster::Cluster;
+use crate::support::command::{quorate, run_to_exit};
 use crate::support::load::reserve_nodes;
 use crate::support::mqtt::{
     LARGE_PAYLOAD_BYTES, connect_with, expect_numbers, incompressible_payload, last_will,
@@ -105,6 +106,63 @@ fn a_protected_backlog_refuses_only_its_own_messages_and_loses_none() {
     assert_eq!(receive_payload(&mut keeper), b"gone");
     // The refusal ends once the session's cursor has been committed and the log surveyed.
     wait_until("publishes are accepted again", || try_publish("keeper"));
+    assert_eq!(node.metric("quorate_message_log_dropped_total"), 0);
+}
+
+#[test]
+fn protected_session_of_a_tenant_is_refused_at_its_quota() {
+    assert_refused_at_tenant_quota("client:acme:bill*", "orders", &["billing"]);
+}
+
+#[test]
+fn group_is_protected_by_a_member_that_did_not_create_it() {
+    assert_refused_at_tenant_quota("user:acme:billing", "$share/g/orders", &["old", "billing"]);
+}
+
+/// Each of `subscribers` is a user of `acme`, with an offline session of the same name.
+fn assert_refused_at_tenant_quota(pattern: &str, filter: &str, subscribers: &[&str]) {
+    let directory = tempfile::tempdir().unwrap();
+    let settings = vec![format!("sessions.refuse_when_full={pattern}")];
+    let node = Node::start_serving(directory.path(), "one", settings);
+    node.cli("tenant create acme --max-stored-bytes 1MB")
+        .expect_success();
+    let add_and_connect = |name: &str| {
+        let mut command = quorate(&["user", "add", name, "--password-stdin", "--tenant", "acme"]);
+        command.arg("--dir").arg(&node.dir);
+        run_to_exit(command, "secret").expect_success();
+        let login = format!("acme:{name}");
+        let connect = Connect {
+            session_expiry_s: Some(3_600),
+            user_name: Some(&login),
+            password: Some(b"secret"),
+            ..Connect::new(Version::V5, name)
+        };
+        connect_with(node.mqtt_address(), &connect)
+    };
+    for &name in subscribers {
+        let mut subscriber = add_and_connect(name);
+        subscriber.subscribe_to(filter, QoS::AtLeastOnce);
+        subscriber.disconnect();
+    }
+    let mut publisher = add_and_connect("shop");
+    let payload = incompressible_payload();
+    let mut is_accepted = |topic: &str| {
+        publisher.send_publish(&message(topic, QoS::AtLeastOnce, &payload));
+        match publisher.receive().packet() {
+            Packet::PubAck(ack) => !ack.reason.is_error(),
+            other => panic!("{other:?}"),
+        }
+    };
+    assert!(is_accepted("orders"));
+    assert!(is_accepted("orders"));
+    wait_until("the filter is refused", || {
+        let filters = node.metric("quorate_message_log_refused_filters");
+        ensure(filters == 1, filters)
+    });
+    wait_until("a publish is refused", || {
+        ensure(!is_accepted("orders"), "accepted")
+    });
+    assert!(is_accepted("other"));
     assert_eq!(node.metric("quorate_message_log_dropped_total"), 0);
 }
 
