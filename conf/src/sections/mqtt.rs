@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU16;
 
-use quorate_model::access::UserName;
+use quorate_model::access::{Tenants, UserName};
 use quorate_model::retained::QoS;
 use quorate_model::routing::affinity::Affinity;
 use quorate_model::topic::name::TopicName;
@@ -67,7 +67,8 @@ section! {
         pub max_inflight: Option<NonZeroU16>,
 
         /// Overrides `max_inflight`, and that of the listener, for the clients of these users. The
-        /// first matching `USER=NUMBER` applies. A name may end with `*`.
+        /// first matching `USER=NUMBER` applies. A name may end with `*`. It is in the default
+        /// tenant, unless it is written `TENANT:NAME`.
         #[key(
             list("limit", string(user_inflight)),
             example = ["telegraf=5000", "sensor-*=8"],
@@ -297,9 +298,10 @@ impl MqttConfig {
         &self,
         user: Option<&UserName>,
         of_listener: Option<NonZeroU16>,
+        tenants: &Tenants,
     ) -> Option<NonZeroU16> {
         let mut entries = self.max_inflight_by_user.iter();
-        match user.and_then(|user| entries.find(|entry| entry.matches(user))) {
+        match user.and_then(|user| entries.find(|entry| entry.matches(user, tenants))) {
             Some(entry) => Some(entry.limit),
             None => of_listener.or(self.max_inflight),
         }

@@ -39,7 +39,8 @@ section! {
         /// Sessions and shared subscriptions that must never lose a message for lack of space. If
         /// one of them holds the most once the log is 70% full, the publishes that match it are
         /// refused instead. Each entry is "client:ID", "user:NAME", "group:NAME" or "*", and a
-        /// name may end with `*`. Use the same value on all cores.
+        /// name may end with `*`. An entry covers only the default tenant, unless its name is written
+        /// `TENANT:NAME`. Use the same value on all cores.
         #[key(
             list("consumer", parsed()),
             example = ["user:billing", "group:orders-*"],

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU16;
 
-use quorate_model::access::UserName;
+use quorate_model::access::{Tenants, UserName};
 use quorate_model::ids::TenantId;
 use quorate_model::retained::QoS;
 
@@ -229,7 +229,8 @@ fn inflight_limit_of_a_user_overrides_that_of_the_listener() {
     let mqtt = fixture().file(file).config().mqtt;
     for (user, listener, expected) in [("ab", 3, 1), ("abc", 3, 2), ("b", 3, 3), ("b", 0, 4)] {
         let user = UserName::new(user).unwrap();
-        let limit = mqtt.max_inflight_for(Some(&user), NonZeroU16::new(listener));
+        let limit =
+            mqtt.max_inflight_for(Some(&user), NonZeroU16::new(listener), &Tenants::default());
         assert_eq!(limit, NonZeroU16::new(expected));
     }
     for invalid in ["a", "=1", "a=0", "a=32768", "a*b=1"] {
@@ -243,5 +244,6 @@ fn inflight_limit_without_a_tenant_applies_to_no_user_of_a_tenant() {
     let file = "[mqtt]\nmax_inflight_by_user = ['a=1', '*=2']";
     let mqtt = fixture().file(file).config().mqtt;
     let user = UserName::in_tenant(TenantId::new(1), "a").unwrap();
-    assert_eq!(mqtt.max_inflight_for(Some(&user), None), None);
+    let limit = mqtt.max_inflight_for(Some(&user), None, &Tenants::default());
+    assert_eq!(limit, None);
 }

@@ -3,10 +3,14 @@
 use std::fmt;
 use std::str::FromStr;
 
-use quorate_model::access::UserName;
+use quorate_model::access::{Tenants, UserName};
+use quorate_model::ids::TenantId;
 use quorate_model::session::reader_id::ReaderId;
 
+use super::name_pattern;
+
 /// `client:NAME`, `user:NAME`, `group:NAME` or `*`. A name that ends with `*` is a prefix.
+/// It selects from the default tenant, unless the name has the form `TENANT:NAME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConsumerPattern {
     All,
@@ -25,18 +29,37 @@ pub enum ConsumerPatternError {
 
 impl ConsumerPattern {
     /// `user` is the principal to which the consumer's backlog is charged.
-    pub fn matches(&self, consumer: &ReaderId, user: Option<&UserName>) -> bool {
+    pub fn matches(&self, consumer: &ReaderId, user: Option<&UserName>, tenants: &Tenants) -> bool {
+        let tenant = consumer.tenant();
         let (pattern, name) = match (self, consumer) {
-            (Self::All, _) => return true,
-            (Self::User(pattern), _) => (pattern, user.map(UserName::as_str)),
-            (Self::Client(pattern), ReaderId::Session(client)) => (pattern, Some(client.as_str())),
+            (Self::All, _) => return tenant.is_default(),
+            (Self::User(pattern), _) => (pattern, user.map(UserName::plain)),
+            (Self::Client(pattern), ReaderId::Session(client)) => (pattern, Some(client.plain())),
             (Self::Group(pattern), ReaderId::Group(filter)) => (pattern, filter.share_group()),
             (Self::Client(_) | Self::Group(_), _) => return false,
         };
-        name.is_some_and(|name| match pattern.strip_suffix('*') {
-            Some(prefix) => name.starts_with(prefix),
-            None => name == pattern,
-        })
+        name.is_some_and(|name| name_pattern::matches(pattern, tenant, name, tenants))
+    }
+
+    /// The only tenant whose consumers can match.
+    pub fn tenant(&self, tenants: &Tenants) -> TenantId {
+        match self {
+            Self::All => TenantId::DEFAULT,
+            Self::Client(name) | Self::User(name) | Self::Group(name) => {
+                tenants.split_login(name).0
+            }
+        }
+    }
+
+    /// The user, if this pattern names one in full.
+    pub fn exact_user(&self, tenants: &Tenants) -> Option<UserName> {
+        match self {
+            Self::User(login) if !login.ends_with('*') => {
+                let (tenant, name) = tenants.split_login(login);
+                UserName::in_tenant(tenant, name).ok()
+            }
+            _ => None,
+        }
     }
 }
 
@@ -74,7 +97,6 @@ impl fmt::Display for ConsumerPattern {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::ids::TenantId;
     use quorate_model::session::client_id::ClientId;
     use quorate_model::topic::filter::TopicFilter;
 
@@ -96,8 +118,8 @@ mod tests {
             let pattern: ConsumerPattern = text.parse().unwrap();
             assert_eq!(pattern.to_string(), text);
             let matches = [
-                pattern.matches(&session, Some(&user)),
-                pattern.matches(&group, None),
+                pattern.matches(&session, Some(&user), &Tenants::default()),
+                pattern.matches(&group, None, &Tenants::default()),
             ];
             assert_eq!(matches, expected, "{text}");
         }
@@ -115,7 +137,8 @@ mod tests {
         for text in ["group:orders-*", "client:*", "client:$*", "user:*", "*"] {
             let pattern: ConsumerPattern = text.parse().unwrap();
             for consumer in [&session, &group] {
-                assert!(!pattern.matches(consumer, Some(&user)), "{text}");
+                let matches = pattern.matches(consumer, Some(&user), &Tenants::default());
+                assert!(!matches, "{text}");
             }
         }
     }

@@ -7,6 +7,7 @@ pub(crate) mod host_port;
 pub(crate) mod human_duration;
 pub(crate) mod listener_id;
 pub(crate) mod log_filter;
+mod name_pattern;
 pub(crate) mod secret;
 pub(crate) mod server_url;
 pub(crate) mod syntax;

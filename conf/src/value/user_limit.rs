@@ -4,12 +4,13 @@ use std::fmt;
 use std::num::NonZeroU16;
 use std::ops::RangeInclusive;
 
-use quorate_model::access::UserName;
+use quorate_model::access::{Tenants, UserName};
 
+use super::name_pattern;
 use super::syntax::parse_integer;
 use crate::diagnostics::Problem;
 
-/// `NAME=NUMBER`. A name that ends with `*` is a prefix.
+/// `NAME=NUMBER` or `TENANT:NAME=NUMBER`. A name that ends with `*` is a prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserLimit {
     pub pattern: String,
@@ -34,11 +35,8 @@ impl UserLimit {
         })
     }
 
-    pub(crate) fn matches(&self, user: &UserName) -> bool {
-        match self.pattern.strip_suffix('*') {
-            Some(prefix) => user.as_str().starts_with(prefix),
-            None => user.as_str() == self.pattern,
-        }
+    pub(crate) fn matches(&self, user: &UserName, tenants: &Tenants) -> bool {
+        name_pattern::matches(&self.pattern, user.tenant(), user.plain(), tenants)
     }
 }
 

@@ -15,7 +15,7 @@ use quorate_auth::scram::{self, Step};
 use quorate_auth::{Certificate, Login, Progress, Refusal, Tenancy, Verdict};
 use quorate_conf::CertificateName;
 use quorate_listener::ClientNames;
-use quorate_model::access::{Policy, UserName};
+use quorate_model::access::{Policy, Tenants, UserName};
 use quorate_model::ids::TenantId;
 use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::codec::frame::Frame;
@@ -477,7 +477,12 @@ impl HandshakeHandler<'_> {
         let listener = &self.shared.listeners[usize::from(pending.identity.listener)];
         let of_listener = listener.config().common.max_inflight;
         let limits = &self.shared.limits;
-        let max_inflight = limits.key(|mqtt| mqtt.max_inflight_for(user, of_listener));
+        let mut tenants = Tenants::default();
+        if limits.key(|mqtt| !mqtt.max_inflight_by_user.is_empty()) {
+            let control = &self.shared.control;
+            control.view(&mut |view| tenants.clone_from(view.policy().tenants()));
+        }
+        let max_inflight = limits.key(|mqtt| mqtt.max_inflight_for(user, of_listener, &tenants));
         pending.params.negotiated.max_inflight = max_inflight;
         self.connections.set_phase(key, Phase::Claiming(pending));
         self.turn.emit(Effect::Claim(key));

@@ -7,12 +7,13 @@
 //! free the space.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::slice;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use quorate_conf::{ConsumerPattern, SessionsConfig};
-use quorate_model::access::UserName;
+use quorate_model::access::{Tenants, UserName};
 use quorate_model::cluster::log_limits::SessionLimits;
 use quorate_model::ids::{Digest, NodeId, Offset, Revision, TenantId, Timestamp};
 use quorate_model::message_log::{
@@ -23,6 +24,7 @@ use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
 use quorate_model::state::{ClusterState, SessionsSnapshot};
+use quorate_model::topic::filter::TopicFilter;
 use quorate_transport::LogError;
 use tokio::time::Instant;
 
@@ -42,6 +44,8 @@ const PAUSE_FACTOR: u32 = 20;
 const URGENT_TIME: Duration = Duration::from_millis(2 * SETTLING_MS);
 /// How many holders are named for each reason: that they are large, are refused, or pay.
 const MAX_NAMED_HOLDERS: usize = 10;
+/// How many sessions of a protected user a round searches for the groups that they are in.
+const MAX_SEARCHED_SESSIONS: usize = 10_000;
 /// These limit the size of a query, of its response and of a command.
 const READERS_PER_QUERY: usize = 1_024;
 const NAME_BYTES_PER_QUERY: usize = 256 * 1024;
@@ -144,11 +148,8 @@ pub(crate) async fn preview_transfer(
     let mut round = core.read_local(|state| Round::new(log, state))?;
     round.mode = Mode::Preview;
     let previous = round.sessions.user_of(session);
-    let [was_protected, is_protected] = [previous.as_ref(), Some(user)].map(|user| {
-        round
-            .limits
-            .is_protected(&Holder::of(session, user), session)
-    });
+    let was_protected = round.matches_a_pattern(session, previous.as_ref());
+    let is_protected = round.matches_a_pattern(session, Some(user));
     let quota = round.limits.quota;
     let may_drop = was_protected || quota != BacklogSize::UNLIMITED;
     if previous.as_ref() == Some(user) || is_protected || !may_drop {
@@ -221,7 +222,10 @@ struct Round<'a> {
     limits: Limits,
     /// The stored size that each tenant's backlog may have, in all shards together.
     tenant_limits: BTreeMap<TenantId, u64>,
+    tenants: Tenants,
     sessions: SessionsSnapshot,
+    /// The groups in which a protected user has a persistent member. Filled on first use.
+    joined_groups: OnceLock<BTreeSet<TopicFilter>>,
     revision: Revision,
     /// The numbers of the current and the closed session shards, in ascending order.
     session_shards: Vec<u8>,
@@ -273,7 +277,10 @@ impl Accountant {
         let total_bytes: u64 = inputs.sizes.iter().map(|size| size.stored_bytes).sum();
         let mut tenant_limits = round.tenant_limits.values();
         let may_exceed_tenant = tenant_limits.any(|limit| total_bytes > *limit);
-        let has_work = is_large || has_quota || may_exceed_tenant || !round.alarms.is_empty();
+        let mut tenant_budgets = round.tenant_budgets().into_values();
+        let may_refuse_tenant = tenant_budgets.any(|budget| total_bytes > budget.refusal().start);
+        let may_change_alarms = is_large || may_refuse_tenant || !round.alarms.is_empty();
+        let has_work = may_change_alarms || has_quota || may_exceed_tenant;
         if !has_work || !self.is_round_due(&inputs, stored_bytes) {
             return Ok(());
         }
@@ -283,7 +290,7 @@ impl Accountant {
             dropped: 0,
             is_final: true,
         };
-        if is_large || !round.alarms.is_empty() {
+        if may_change_alarms {
             outcome = round.enforce_budget(&inputs.sizes).await?;
         }
         if has_quota {
@@ -340,30 +347,6 @@ impl Limits {
             unprotected: None,
         }
     }
-
-    fn is_protected(&self, holder: &Holder, consumer: &ReaderId) -> bool {
-        if self.unprotected.as_ref() == Some(consumer) {
-            return false;
-        }
-        let mut patterns = self.protected.iter();
-        patterns.any(|pattern| pattern.matches(consumer, holder.user()))
-    }
-
-    /// Returns `holders` without their protected consumers, and how much of `live_bytes` those hold.
-    fn split(&self, mut holders: Vec<HolderUsage>, live_bytes: u64) -> (Vec<HolderUsage>, u64) {
-        // The holders that are not listed are taken to be like the smallest that is.
-        let unlisted_bytes = live_bytes.saturating_sub(fair_share::holders_share(&holders));
-        let are_unlisted_protected = holders.last().is_some_and(|smallest| {
-            let mut consumers = smallest.consumers.iter();
-            consumers.all(|(consumer, _)| self.is_protected(&smallest.holder, consumer))
-        });
-        let is_protected = |holder: &_, consumer: &_| self.is_protected(holder, consumer);
-        let mut protected_bytes = fair_share::remove_consumers(&mut holders, is_protected);
-        if are_unlisted_protected {
-            protected_bytes += unlisted_bytes;
-        }
-        (holders, protected_bytes)
-    }
 }
 
 impl<'a> Round<'a> {
@@ -391,13 +374,77 @@ impl<'a> Round<'a> {
             mode: Mode::Enforce,
             limits: Limits::of(&budget::limits(core.config(), view), view),
             tenant_limits: state.tenant_backlog_limits().collect(),
+            tenants: view.policy().tenants().clone(),
             sessions: state.sessions_snapshot(),
+            joined_groups: OnceLock::new(),
             revision: state.revision(),
             session_shards,
             shard_sets: by_core.into_values().collect(),
             alarms: alarms.cloned().collect(),
             now: core.replica().entry_time().max(state.time()),
         })
+    }
+
+    fn is_protected(&self, holder: &Holder, consumer: &ReaderId) -> bool {
+        let is_losing_protection = self.limits.unprotected.as_ref() == Some(consumer);
+        if self.limits.protected.is_empty() || is_losing_protection {
+            return false;
+        }
+        let user = match holder {
+            Holder::Tenant(_) => self.sessions.user_of(consumer),
+            Holder::Principal(_) | Holder::Anonymous(_) => holder.user().cloned(),
+        };
+        if self.matches_a_pattern(consumer, user.as_ref()) {
+            return true;
+        }
+        // A group stays charged to the user that created it, which may have left long ago.
+        matches!(consumer, ReaderId::Group(filter) if self.joined_groups().contains(filter))
+    }
+
+    fn matches_a_pattern(&self, consumer: &ReaderId, user: Option<&UserName>) -> bool {
+        let mut patterns = self.limits.protected.iter();
+        patterns.any(|pattern| pattern.matches(consumer, user, &self.tenants))
+    }
+
+    fn joined_groups(&self) -> &BTreeSet<TopicFilter> {
+        self.joined_groups.get_or_init(|| {
+            let mut groups = BTreeSet::new();
+            let patterns = self.limits.protected.iter();
+            for user in patterns.filter_map(|pattern| pattern.exact_user(&self.tenants)) {
+                for client in self.sessions.clients_of(&user).take(MAX_SEARCHED_SESSIONS) {
+                    groups.extend(self.sessions.groups_of(&client));
+                }
+            }
+            groups
+        })
+    }
+
+    /// The limit of each tenant that has one, and may have protected consumers.
+    fn tenant_budgets(&self) -> BTreeMap<TenantId, Budget> {
+        let mut budgets = BTreeMap::new();
+        for pattern in &self.limits.protected {
+            let tenant = pattern.tenant(&self.tenants);
+            if let Some(&bytes) = self.tenant_limits.get(&tenant) {
+                budgets.insert(tenant, Budget { bytes });
+            }
+        }
+        budgets
+    }
+
+    /// Returns `holders` without their protected consumers, and how much of `live_bytes` those hold.
+    fn split(&self, mut holders: Vec<HolderUsage>, live_bytes: u64) -> (Vec<HolderUsage>, u64) {
+        // The holders that are not listed are taken to be like the smallest that is.
+        let unlisted_bytes = live_bytes.saturating_sub(fair_share::holders_share(&holders));
+        let are_unlisted_protected = holders.last().is_some_and(|smallest| {
+            let mut consumers = smallest.consumers.iter();
+            consumers.all(|(consumer, _)| self.is_protected(&smallest.holder, consumer))
+        });
+        let is_protected = |holder: &_, consumer: &_| self.is_protected(holder, consumer);
+        let mut protected_bytes = fair_share::remove_consumers(&mut holders, is_protected);
+        if are_unlisted_protected {
+            protected_bytes += unlisted_bytes;
+        }
+        (holders, protected_bytes)
     }
 
     /// Indexed by shard. The object shard counts as empty.
@@ -451,16 +498,19 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Keeps the needed messages of the fullest core within the budget.
+    /// Keeps the needed messages of the fullest core within the budget. Sets all alarms, including
+    /// those of the tenants' limits.
     async fn enforce_budget(&self, sizes: &[ShardSize]) -> Result<Outcome, RetentionError> {
         let budget = self.limits.budget;
         let until = self.counted_until();
         let surveys = self.survey(sizes, until, None).await?;
         let (shards, live_bytes) = self.fullest(|shard| surveys[shard].live_bytes);
         let holders = fair_share::merge(shards.iter().map(|shard| &surveys[usize::from(*shard)]));
-        let mut alarms = self.alarms_for(&holders, live_bytes);
+        let tenant_refusals = self.tenant_refusals(&surveys);
+        let mut alarms = self.alarms_for(&holders, live_bytes, &tenant_refusals);
+        alarms.extend(tenant_refusals);
 
-        let (unprotected, protected_bytes) = self.limits.split(holders, live_bytes);
+        let (unprotected, protected_bytes) = self.split(holders, live_bytes);
         let had_no_reserve = self.alarms.contains(&LogAlarm::NoReserve);
         if budget.reserve().excess(protected_bytes, had_no_reserve) > 0 {
             alarms.insert(LogAlarm::NoReserve);
@@ -503,20 +553,17 @@ impl<'a> Round<'a> {
 
     /// The alarms that name the largest of `holders`, and that refuse the messages of the protected
     /// consumers among them.
-    fn alarms_for(&self, holders: &[HolderUsage], live_bytes: u64) -> BTreeSet<LogAlarm> {
+    fn alarms_for(
+        &self,
+        holders: &[HolderUsage],
+        live_bytes: u64,
+        tenant_refusals: &BTreeSet<LogAlarm>,
+    ) -> BTreeSet<LogAlarm> {
         let budget = self.limits.budget;
-        let mut alarms = BTreeSet::new();
-        let was_refusing = self.alarms.iter().any(is_refusal);
+        let was_refusing = self.alarms.difference(tenant_refusals).any(is_refusal);
         let excess = budget.refusal().excess(live_bytes, was_refusing);
-        let mut refused = fair_share::cuts(holders, live_bytes, excess);
-        refused.retain(|cut| self.limits.is_protected(cut.holder, cut.consumer));
-        for cut in &refused {
-            let positions = self.sessions.positions(cut.consumer, 0);
-            alarms.extend(positions.map(|(filter, _)| LogAlarm::RefusedFilter(filter)));
-        }
-        for cut in refused.iter().take(MAX_NAMED_HOLDERS) {
-            alarms.insert(large_backlog(cut.consumer, cut.holder.user(), true));
-        }
+        let refused = self.protected_cuts(holders, live_bytes, excess);
+        let mut alarms = self.refusals(&refused);
         if budget.alarm().excess(live_bytes, !self.alarms.is_empty()) == 0 {
             return alarms;
         }
@@ -529,6 +576,74 @@ impl<'a> Round<'a> {
             }
         }
         alarms
+    }
+
+    /// The alarms that refuse the messages of protected consumers because their tenant is near its
+    /// limit. The thresholds are those of the whole log.
+    fn tenant_refusals(&self, surveys: &[ShardSurvey]) -> BTreeSet<LogAlarm> {
+        let budgets = self.tenant_budgets();
+        if budgets.is_empty() {
+            return BTreeSet::new();
+        }
+        let mut refusing = BTreeSet::new();
+        for alarm in &self.alarms {
+            if let LogAlarm::RefusedFilter(filter) = alarm {
+                refusing.insert(filter.tenant());
+            }
+        }
+        let holders = fair_share::merge(surveys.iter());
+        let mut refused = Vec::new();
+        for holder in &holders {
+            if let Holder::Tenant(tenant) = &holder.holder
+                && let Some(budget) = budgets.get(tenant)
+            {
+                let bytes = holder.usage.share;
+                let excess = budget.refusal().excess(bytes, refusing.contains(tenant));
+                refused.extend(self.protected_cuts(slice::from_ref(holder), bytes, excess));
+            }
+        }
+        self.refusals(&refused)
+    }
+
+    /// The protected consumers among those that would pay for `excess`.
+    fn protected_cuts<'h>(
+        &self,
+        holders: &'h [HolderUsage],
+        total_bytes: u64,
+        excess: u64,
+    ) -> Vec<Cut<'h>> {
+        let mut cuts = fair_share::cuts(holders, total_bytes, excess);
+        cuts.retain(|cut| self.is_protected(cut.holder, cut.consumer));
+        cuts
+    }
+
+    /// The alarms that refuse the messages of these consumers, and name the first.
+    fn refusals(&self, refused: &[Cut<'_>]) -> BTreeSet<LogAlarm> {
+        let mut alarms = BTreeSet::new();
+        for cut in refused {
+            let positions = self.sessions.positions(cut.consumer, 0);
+            alarms.extend(positions.map(|(filter, _)| LogAlarm::RefusedFilter(filter)));
+        }
+        for cut in refused.iter().take(MAX_NAMED_HOLDERS) {
+            alarms.insert(large_backlog(cut.consumer, cut.holder.user(), true));
+        }
+        alarms
+    }
+
+    /// What the protected consumers among `holders` leave of each tenant's limit.
+    fn unprotected_tenant_limits(&self, holders: &[HolderUsage]) -> BTreeMap<TenantId, u64> {
+        let budgets = self.tenant_budgets();
+        let mut limits = self.tenant_limits.clone();
+        for holder in holders {
+            if let Holder::Tenant(tenant) = &holder.holder
+                && let Some(budget) = budgets.get(tenant)
+            {
+                let (_, protected_bytes) = self.split(vec![holder.clone()], holder.usage.share);
+                let counted = protected_bytes.min(budget.max_protected_bytes());
+                limits.insert(*tenant, budget.bytes - counted);
+            }
+        }
+        limits
     }
 
     /// An alarm that names a holder and its largest consumer. A consumer that is named already and
@@ -581,7 +696,7 @@ impl<'a> Round<'a> {
         let mut candidates = BTreeSet::new();
         for usage in holders {
             let consumers = usage.consumers.iter().map(|(consumer, _)| consumer);
-            candidates.extend(consumers.filter(|id| !self.limits.is_protected(&usage.holder, id)));
+            candidates.extend(consumers.filter(|id| !self.is_protected(&usage.holder, id)));
         }
         let candidates = candidates.into_iter();
         let payers: Vec<_> = candidates.map(|id| (id, Allowance::Quota(quota))).collect();
@@ -595,9 +710,10 @@ impl<'a> Round<'a> {
         let until = self.counted_until();
         let surveys = self.survey(sizes, until, None).await?;
         let mut holders = fair_share::merge(surveys.iter());
-        let is_protected = |holder: &_, consumer: &_| self.limits.is_protected(holder, consumer);
+        let limits = self.unprotected_tenant_limits(&holders);
+        let is_protected = |holder: &_, consumer: &_| self.is_protected(holder, consumer);
         fair_share::remove_consumers(&mut holders, is_protected);
-        let cuts = fair_share::tenant_cuts(&holders, &self.tenant_limits);
+        let cuts = fair_share::tenant_cuts(&holders, &limits);
         let mut payers = Vec::new();
         for (cut, max_bytes) in cuts {
             let allowance = Allowance::Cut {
@@ -805,7 +921,10 @@ fn log_alarm(alarm: &LogAlarm) {
     let LogAlarm::LargeBacklog(backlog) = alarm else {
         return;
     };
-    let text = if backlog.is_refusing {
+    let text = if backlog.is_refusing && !backlog.consumer.tenant().is_default() {
+        "tenant's storage quota or message log is nearly full; refusing the messages for this \
+         consumer until it has consumed some"
+    } else if backlog.is_refusing {
         "message log is nearly full (sessions.max_log_bytes); refusing the messages for this \
          consumer until it has consumed some"
     } else {

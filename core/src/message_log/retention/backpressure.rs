@@ -12,6 +12,7 @@ use std::time::Duration;
 use quorate_model::cluster::log_limits::LogLimitsUpdate;
 use quorate_model::message_log::{LogAlarm, ShardCommand};
 use quorate_model::protocol::wire;
+use quorate_model::state::view::ClusterView;
 
 use crate::message_log::Shard;
 use crate::message_log::append_credit::COPIED_BYTES_PER_CREDIT;
@@ -139,6 +140,25 @@ struct Fill {
     limit_with_credit: u64,
 }
 
+/// Whether publishes are refused because the log is full. A tenant that has merely reached its
+/// quota must not raise the limit of the whole log.
+fn refuses_for_full_log(view: &ClusterView) -> bool {
+    if !view.refuses_any_filter() {
+        return false;
+    }
+    let tenants = view.policy().tenants();
+    // The refused filters sort last, and can be many.
+    let alarms = view.alarms();
+    let mut alarms = alarms.take_while(|alarm| !matches!(alarm, LogAlarm::RefusedFilter(_)));
+    alarms.any(|alarm| match alarm {
+        LogAlarm::LargeBacklog(backlog) => {
+            let quotas = tenants.quotas(backlog.consumer.tenant());
+            backlog.is_refusing && quotas.max_stored_bytes.is_none()
+        }
+        other => matches!(other, LogAlarm::NoReserve),
+    })
+}
+
 impl Fill {
     /// `None` if the shard has no budget.
     fn of(core: &Core, shards: &Shards, shard: &Shard) -> Option<Self> {
@@ -149,7 +169,7 @@ impl Fill {
                 return Some((Budget::of_objects(view)?, is_refusing));
             }
             let budget = Budget::of_sessions(core.config(), view);
-            Some((budget, view.refuses_any_filter()))
+            Some((budget, refuses_for_full_log(view)))
         })?;
         let mut sharing = shards.all();
         sharing.retain(|other| other.stores_objects == shard.stores_objects);

@@ -160,7 +160,17 @@ pub(super) fn backlog_alarm(raised: &LogAlarm, tenants: &Tenants) -> Option<Alar
         holder = format!("{holder} in tenant {owner}");
         remedy = with_tenant_flag(&remedy, &owner);
     }
-    let mut raised = if backlog.is_refusing {
+    let mut raised = if backlog.is_refusing && !tenant.is_default() {
+        alarm(
+            "large_backlog",
+            Severity::Critical,
+            format!(
+                "A tenant's quota or the message log is nearly full; publishes for {holder} are \
+                 refused"
+            ),
+            format!("If `quorate tenant list` shows that it is the quota, raise that. {remedy}"),
+        )
+    } else if backlog.is_refusing {
         alarm(
             "large_backlog",
             Severity::Critical,
