@@ -161,6 +161,56 @@ fn full_delayed_quota_refuses_only_delayed_publishes() {
 }
 
 #[test]
+fn delayed_list_says_that_a_full_queue_refuses_a_message() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "node", Vec::new());
+    stdout(&node, "queue create jobs -t jobs --max-bytes 20KB");
+    let mut client = connect_v5(node.mqtt_address(), "client");
+    let job = message("jobs", QoS::AtLeastOnce, &[b'x'; 5_000]);
+    wait_for_text(&["QuotaExceeded"], || {
+        Ok(format!("{:?}", client.publish_for_reason(&job)))
+    });
+    client.publish(&message("$delayed/1/jobs", QoS::AtLeastOnce, b""));
+    let due = || query(&node, "delayed list")["messages"][0]["due"].take();
+    let first_due = due();
+    wait_for_text(&["destination full"], || Ok(stdout(&node, "delayed list")));
+    assert_eq!(due(), first_due);
+}
+
+#[test]
+fn retry_leaves_expired_dead_letters_and_says_so() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "node", Vec::new());
+    stdout(
+        &node,
+        "queue create jobs -t jobs --ack-timeout 100ms --max-attempts 1",
+    );
+    let mut publisher = connect_v5(node.mqtt_address(), "publisher");
+    for expiry_s in [Some(1), Some(1), None, Some(600), Some(1)] {
+        let mut job = message("jobs", QoS::AtLeastOnce, b"");
+        job.properties.expiry_s = expiry_s;
+        publisher.publish(&job);
+    }
+    // This one is due once the short intervals have passed.
+    let mut stuck = connect_v5(node.mqtt_address(), "stuck");
+    stuck.subscribe_to("later", QoS::AtMostOnce);
+    publisher.publish(&message("$delayed/1/later", QoS::AtLeastOnce, b""));
+    stuck.expect_message("later", b"");
+    stuck.subscribe_to("$queue/jobs/#", QoS::AtLeastOnce);
+    let dead_letters = || query(&node, "queue show jobs")["stats"]["dead_letters"].take();
+    wait_for_value("the dead letters", json!(5), dead_letters);
+    drop(stuck);
+
+    let retry = node.cli("queue dead-letters jobs --retry");
+    assert_contains(&retry.stdout, "retried 2 dead letters");
+    assert_contains(&retry.stderr, "cannot deliver 3 expired dead letters");
+    let page = query(&node, "queue dead-letters jobs");
+    let id = page["messages"][0]["id"].as_str().unwrap();
+    let retry = node.cli(&format!("queue dead-letters jobs --retry --id {id}"));
+    assert_contains(&retry.stderr, "has expired");
+}
+
+#[test]
 fn delayed_cancel_during_a_burst_accounts_for_every_message() {
     const COUNT: u64 = 200;
     let dir = tempfile::tempdir().unwrap();

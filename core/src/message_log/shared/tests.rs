@@ -895,6 +895,34 @@ fn backlog_of_one_publisher_holds_back_no_other_in_an_ordered_queue() {
     assert!(outcomes.ahead.is_empty());
 }
 
+#[test]
+fn expired_job_of_an_ordered_queue_does_not_hold_its_publisher_until_the_commit() {
+    let expiry = |offset| {
+        let mut report = failure(offset, 1);
+        report.failed[0].failure = Failure::Expired;
+        report
+    };
+    let mut fixture = Fixture::new();
+    fixture.log.policy.is_ordered = true;
+    fixture.append("a", 5);
+    fixture.store_queue(0);
+    fixture.report(1, vec![registration(QUEUE, UNLIMITED, &[], &[])]);
+    for offset in 0..3 {
+        assert_eq!(fixture.receive_offsets(1), [offset]);
+        fixture.report(1, vec![expiry(offset)]);
+    }
+    assert_eq!(fixture.receive_offsets(1), [3]);
+
+    // The next leader could deliver any other dead letter, so that one must be committed first.
+    let last_attempt = fixture.log.policy.max_attempts;
+    fixture.report(1, vec![failure(3, last_attempt)]);
+    assert!(fixture.receive(1).is_empty());
+    fixture.commit_outcomes();
+    assert_eq!(fixture.receive_offsets(1), [4]);
+    let dead_letters = fixture.log.objects.dead_letters(ObjectId::new(1));
+    assert_eq!(dead_letters.messages, 4);
+}
+
 /// More than the leader loads.
 const BURST: u64 = MAX_QUEUED as u64 + 500;
 
