@@ -289,9 +289,12 @@ impl GroupDeliveryState {
                 self.on_too_large(consumer, offset);
                 continue;
             };
+            let publisher = schedule.get(offset).map(|row| row.key);
             if schedule.on_failed(attempt.clone(), self.next, now) {
+                let unblocked = publisher.and_then(|key| schedule.first_of(key));
                 self.release(offset);
                 self.queue.remove(&offset);
+                self.queue_if_ready(unblocked);
             } else if report.held.is_none() {
                 // A registration may repeat an earlier attempt, and lists what is held anyway.
                 self.on_returned(consumer, offset);

@@ -9,7 +9,7 @@
 //!
 //! A failed message thus waits in the shard's state, so neither its backoff nor its count of
 //! attempts depends on this leader. An ordered queue also keeps it loaded, where it holds back its
-//! publisher's later messages.
+//! publisher's later messages, unless it has expired.
 //!
 //! While too many messages wait for a consumer, their predecessors or a retry, the queue is
 //! *crowded*. A publisher that has its share of them is then *deferred*: the scan passes over its
@@ -432,7 +432,8 @@ impl Schedule {
         self.first_of(row.key)
     }
 
-    fn first_of(&self, key: u64) -> Option<Offset> {
+    /// The publisher's oldest loaded message. `None` unless the queue is ordered.
+    pub(super) fn first_of(&self, key: u64) -> Option<Offset> {
         let range = (key, Offset::default())..=(key, Offset::MAX);
         let first = self.by_publisher.range(range).next();
         first.map(|(_, offset)| *offset)
@@ -454,10 +455,11 @@ impl Schedule {
             return None;
         }
         let mut keys: BTreeSet<u64> = self.publishers.keys().collect();
-        // Until an ack is committed, the next leader may deliver its message again. That must not
-        // follow the publisher's messages in a later partition.
-        for key in self.acked.values() {
-            keys.insert((*key)?);
+        // Until an outcome is committed, the next leader may deliver its message again. That must
+        // not follow the publisher's messages in a later partition.
+        let failed = self.failed.values().map(|row| Some(row.key));
+        for key in self.acked.values().copied().chain(failed) {
+            keys.insert(key?);
             if keys.len() > MAX_WAITING_PUBLISHERS {
                 return None;
             }
@@ -501,8 +503,9 @@ impl Schedule {
         self.settled_end = self.settled_end.max(offset.next());
         self.failed.insert(offset, row.clone());
         // In an ordered queue, even a dead letter holds the others back until it is committed. The
-        // next leader could otherwise deliver it after them.
-        if !self.policy.is_ordered {
+        // next leader could otherwise deliver it after them. An expired one would only expire again,
+        // and waiting for each commit would let a stale backlog grow for ever.
+        if !self.policy.is_ordered || has_expired {
             self.unload(offset);
         }
         true
