@@ -264,20 +264,26 @@ function rowActions(path, { id, topic }) {
 function retryMany(text, send) {
   const submit = async () => {
     let remaining = 0;
+    let expired = 0;
     const total = await untilComplete(async (from) => {
       const result = await send(from);
       remaining += result.remaining ?? 0;
+      expired += result.expired ?? 0;
       return result;
     });
-    return { total, remaining };
+    return { total, remaining, expired };
   };
   formDialog({
     title: 'Retry dead letters',
     text,
     action: 'Retry',
     submit,
-    done: ({ total, remaining }) => {
+    done: ({ total, remaining, expired }) => {
       const title = `Retrying ${plural(total, 'dead letter')}`;
+      if (expired > 0) {
+        const reason = 'They stay dead letters, because a retry does not restart their expiry.';
+        toast(`Cannot deliver ${plural(expired, 'expired dead letter')}`, reason, 'warn');
+      }
       if (remaining === 0) {
         toast(title);
         return;

@@ -97,6 +97,7 @@ pub(super) async fn retry_all(
             count: retried.count,
             next: None,
             remaining: None,
+            expired: None,
         });
     }
     let range = query.from.as_deref().map(parse_range).transpose()?;
@@ -129,6 +130,11 @@ pub(super) async fn retry_one(
     scan.stay_in_partition();
     let description = format!("message {id}");
     let result = retry_within_room(node, caller, &object, scan, &description).await?;
+    if result.expired.is_some() {
+        let error = format!("dead letter {id} has expired, so {kind} `{name}` cannot deliver it");
+        let hint = "its Message Expiry Interval has passed; export or purge it";
+        return Err(Problem::new(Code::Conflict, error).with_hint(hint));
+    }
     if result.remaining.is_some() || result.next.is_some() {
         let error = format!("{kind} `{name}` has no room for dead letter {id}");
         let hint = "a retry fills at most half of `--max-bytes`; wait until fewer messages are waiting, or raise that limit";
@@ -268,11 +274,11 @@ async fn run_scan(
         Box::pin(retry::run(node, subject.id, &mut scan)).await
     } else {
         let change = scan.run_for(node, operation.action(), CHANGE_TIME_LIMIT);
-        change.await.map(|()| 0)
+        change.await.map(|()| retry::Kept::default())
     };
     let audit_action = subject.audit_action;
-    let remaining = match result {
-        Ok(remaining) => remaining,
+    let kept = match result {
+        Ok(kept) => kept,
         Err(problem) => {
             node.audit(caller, audit_action, format!("{target}, unconfirmed"))
                 .await;
@@ -289,7 +295,8 @@ async fn run_scan(
     Ok(BulkResult {
         count,
         next: (!scan.is_done()).then_some(next),
-        remaining: (remaining > 0).then_some(remaining),
+        remaining: (kept.without_room > 0).then_some(kept.without_room),
+        expired: (kept.expired > 0).then_some(kept.expired),
     })
 }
 

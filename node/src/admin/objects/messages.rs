@@ -11,15 +11,16 @@ use quorate_admin::api::{
     Code, MessageCount, MessageSelector, Payload, Problem, StoredMessageInfo, StoredMessagePage,
 };
 use quorate_model::cluster::clock::ClockOffset;
-use quorate_model::ids::{ObjectId, Offset};
+use quorate_model::ids::{ObjectId, Offset, Timestamp};
 use quorate_model::message_log::objects::{
-    Amount, BulkAction, ListRequest, Listing, MessageFilter, ObjectRequest, ObjectResponse,
-    ObjectSizes, ObjectStats, ObjectTables, Pending, PendingAction, Resolution, Search, Selection,
-    message_size,
+    Amount, BulkAction, Failure, ListRequest, Listing, MessageFilter, ObjectRequest,
+    ObjectResponse, ObjectSizes, ObjectStats, ObjectTables, Pending, PendingAction, Resolution,
+    Search, Selection, message_size,
 };
 use quorate_model::message_log::{FetchedMessage, Record};
 use quorate_model::object::{Object, ObjectKind, Partition, PartitionOffset, StreamStart};
 use quorate_model::tenant;
+use quorate_mqtt::reason::ReasonCode;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::audience::Audience;
@@ -242,7 +243,7 @@ pub(super) async fn search(
             bytes += message.topic.len() + message.body.len();
             let mut info = pending_info(id, &message, pending.as_ref(), clock)?;
             info.tenant = audience.tenant_name(message.topic);
-            add_hold_reason(node, &message, &mut info)?;
+            add_hold_reason(node, &message, pending.as_ref(), &mut info)?;
             messages.push(info);
             if object == ObjectId::DELAYED {
                 tokio::task::yield_now().await;
@@ -308,6 +309,13 @@ pub(crate) async fn resolve_matching(
         scan.step(node, action).await?;
     }
     Ok(scan.count)
+}
+
+/// A message that a scan has yet to pass.
+pub(super) struct Upcoming {
+    pub(super) offset: Offset,
+    pub(super) bytes: u64,
+    pub(super) expires: Option<Timestamp>,
 }
 
 /// One pass over the messages of an object. The end of each partition is fixed when it gets there, so
@@ -383,11 +391,8 @@ impl Scan {
         self.partitions.clear();
     }
 
-    /// The offsets and sizes of the next matching messages, and where their page ends.
-    pub(super) async fn peek(
-        &self,
-        node: &LocalNode,
-    ) -> Result<(Vec<(Offset, u64)>, Offset), Problem> {
+    /// The next matching messages, and where their page ends.
+    pub(super) async fn peek(&self, node: &LocalNode) -> Result<(Vec<Upcoming>, Offset), Problem> {
         let end = self.remaining.end.offset;
         let page = ListRequest {
             object: self.partition(),
@@ -396,14 +401,17 @@ impl Scan {
             limit: ObjectTables::ROWS_PER_COMMAND as u32,
         };
         let listing = read_listing(node, page, &self.filter).await?;
-        let mut sizes = Vec::new();
+        let mut upcoming = Vec::new();
         for message in listing.batch.messages() {
             if message.offset < end {
-                let bytes = message_size(message.topic, message.body);
-                sizes.push((message.offset, u64::from(bytes)));
+                upcoming.push(Upcoming {
+                    offset: message.offset,
+                    bytes: u64::from(message_size(message.topic, message.body)),
+                    expires: Record::decode(message.body).and_then(|record| record.expires),
+                });
             }
         }
-        Ok((sizes, listing.next.unwrap_or(end)))
+        Ok((upcoming, listing.next.unwrap_or(end)))
     }
 
     /// Continues after `offset`, which is in the partition of the next step.
@@ -580,6 +588,7 @@ pub(super) fn parse_id(text: &str) -> Result<PartitionOffset, Problem> {
 fn add_hold_reason(
     node: &LocalNode,
     message: &FetchedMessage<'_>,
+    pending: Option<&Pending>,
     info: &mut StoredMessageInfo,
 ) -> Result<(), Problem> {
     let record = Record::decode(message.body).ok_or_else(malformed_response)?;
@@ -587,12 +596,28 @@ fn add_hold_reason(
         return Ok(());
     };
     let now = node.cluster.clock().now();
-    if let Some(reason) = node.view(|view| record.hold_reason_in(message.topic, view, now))? {
-        info.held_back = Some(reason.to_string());
+    info.held_back = match node.view(|view| record.hold_reason_in(message.topic, view, now))? {
+        Some(reason) => Some(reason.to_string()),
+        None => pending.and_then(refusal),
+    };
+    if info.held_back.is_some() {
         // The time of the next check would suggest that it is published then.
         info.due = Some(node.cluster.clock_offset().format(delay.due));
     }
     Ok(())
+}
+
+/// Why the latest attempt to publish a delayed message was refused, unless for its author's rights.
+/// Those may have been restored since.
+fn refusal(pending: &Pending) -> Option<String> {
+    match pending.last_failure.as_ref()? {
+        Failure::Rejected(code) if *code == ReasonCode::NotAuthorized.byte() => None,
+        Failure::Rejected(code) if *code == ReasonCode::QuotaExceeded.byte() => {
+            Some(String::from("destination full"))
+        }
+        Failure::TooLarge => Some(String::from("too large")),
+        failure => Some(failure.to_string()),
+    }
 }
 
 fn pending_info(

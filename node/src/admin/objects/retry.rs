@@ -1,7 +1,8 @@
 //! Retries dead letters only as far as they fit beside the waiting messages.
 //!
 //! The two have separate size limits, so a retry adds to what waits. It fills at most half of that
-//! limit, and leaves the other half to the publishers.
+//! limit, and leaves the other half to the publishers. A queue's expired dead letters stay, because
+//! no consumer could be sent them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -14,7 +15,7 @@ use quorate_model::object::{Catalog, Object, ObjectKind, Overflow};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::messages::{self, SEARCH_VERSION, Scan};
+use super::messages::{self, SEARCH_VERSION, Scan, Upcoming};
 use crate::admin::local_node::LocalNode;
 
 /// Together, these two leave a margin before the console's timeout.
@@ -52,31 +53,56 @@ pub(super) fn needs_room(node: &LocalNode, object: &Object) -> Result<bool, Prob
     Ok(has_separate_limits && !is_refusing_source && !reads_stream)
 }
 
-/// Retries the dead letters of `scan` as room appears. Returns how many it has given up on. The scan
-/// is unfinished afterwards only if the time is up.
+/// The selected dead letters that a retry has given up on.
+#[derive(Default)]
+pub(super) struct Kept {
+    pub(super) without_room: u64,
+    pub(super) expired: u64,
+}
+
+/// Retries the dead letters of `scan` as room appears. The scan is unfinished afterwards only if the
+/// time is up.
 pub(super) async fn run(
     node: &LocalNode,
     object: ObjectId,
     scan: &mut Scan,
-) -> Result<u64, Problem> {
+) -> Result<Kept, Problem> {
     let deadline = Instant::now() + RETRY_TIME_LIMIT;
     let lock = node.retry_locks.of(object).await;
-    let mut skipped = 0;
+    let kind = node.view(|view| view.catalog().get(object).map(|found| found.spec.kind()))?;
+    let is_queue = kind == Some(ObjectKind::Queue);
+    let mut kept = Kept::default();
     let mut least_waiting = u64::MAX;
     let mut shrunk_at = Instant::now();
     while !scan.is_done() && Instant::now() < deadline {
         let guard = lock.lock().await;
         // This comes first, so that it includes a message that fails during the step.
         let room = Room::read(node, object, scan.partition()).await?;
-        let (letters, page_end) = scan.peek(node).await?;
-        match room.plan(&letters, page_end) {
+        let (page, page_end) = scan.peek(node).await?;
+        let now = node.cluster.clock().now();
+        let has_expired =
+            |letter: &Upcoming| is_queue && letter.expires.is_some_and(|time| time <= now);
+        let expired_count = page.iter().take_while(|letter| has_expired(letter)).count();
+        if let Some(last) = page[..expired_count].last() {
+            scan.skip(node, last.offset).await?;
+            kept.expired += expired_count as u64;
+            continue;
+        }
+        let first_expired = page.iter().find(|letter| has_expired(letter));
+        let live_end = first_expired.map_or(page_end, |letter| letter.offset);
+        let letters: Vec<(Offset, u64)> = page
+            .iter()
+            .take_while(|letter| letter.offset < live_end)
+            .map(|letter| (letter.offset, letter.bytes))
+            .collect();
+        match room.plan(&letters, live_end) {
             Step::RetryUntil(end) => {
                 scan.step_until(node, BulkAction::Retry, end).await?;
                 least_waiting = u64::MAX;
             }
             Step::Skip(offset) => {
                 scan.skip(node, offset).await?;
-                skipped += 1;
+                kept.without_room += 1;
             }
             Step::Wait => {
                 drop(guard);
@@ -86,13 +112,15 @@ pub(super) async fn run(
                 } else if shrunk_at.elapsed() >= STALL_TIME {
                     let rest = count_rest(node, scan.clone()).await;
                     scan.abandon();
-                    return Ok(rest.map_or(room.dead_letters, |rest| skipped + rest));
+                    kept.without_room =
+                        rest.map_or(room.dead_letters, |rest| kept.without_room + rest);
+                    return Ok(kept);
                 }
                 sleep(POLL_INTERVAL).await;
             }
         }
     }
-    Ok(skipped)
+    Ok(kept)
 }
 
 /// `None` if they cannot be counted in time.

@@ -107,6 +107,33 @@ struct Retried {
     count: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     remaining: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expired: Option<u64>,
+}
+
+impl Retried {
+    /// Why some of the selected dead letters of the object `name` stay, if any do.
+    fn problem(&self, name: &str) -> Option<Problem> {
+        let mut errors = Vec::new();
+        let mut hints = Vec::new();
+        if let Some(remaining) = self.remaining {
+            let letters = count(remaining, "more dead letter");
+            errors.push(format!("has no room for {letters}"));
+            hints.push("a retry fills at most half of `--max-bytes`; repeat it once the waiting messages are being delivered, or raise that limit");
+        }
+        if let Some(expired) = self.expired {
+            let letters = count(expired, "expired dead letter");
+            errors.push(format!("cannot deliver {letters}"));
+            hints.push(
+                "a retry does not restart the Message Expiry Interval; use `--export` or `--purge`",
+            );
+        }
+        if errors.is_empty() {
+            return None;
+        }
+        let error = format!("`{name}` {}, which it keeps", errors.join(" and "));
+        Some(Problem::new(Code::Conflict, error).with_hint(hints.join("; ")))
+    }
 }
 
 impl SelectorArgs {
@@ -251,7 +278,7 @@ impl Messages<'_> {
         }
     }
 
-    /// Fails if some stay dead letters for lack of room.
+    /// Fails if some stay dead letters for lack of room, or because they have expired.
     async fn retry(&self, id: Option<u64>, json: bool) -> Result<(), Failure> {
         let Catalog {
             client,
@@ -261,25 +288,19 @@ impl Messages<'_> {
         let retried = match id {
             Some(id) => Retried {
                 count: client.retry_dead_letter(kind, self.name, id).await?.count,
-                remaining: None,
+                ..Retried::default()
             },
             None => self.retry_selected().await?,
         };
         let text = format!("retried {}", count(retried.count, "dead letter"));
         output.outcome(json, &retried, &text)?;
-        let Some(remaining) = retried.remaining else {
+        let Some(problem) = retried.problem(self.name) else {
             return Ok(());
         };
         if json {
             return Err(Failure::AlreadyReported(Code::Conflict));
         }
-        let error = format!(
-            "`{}` has no room for {}, which it keeps",
-            self.name,
-            count(remaining, "more dead letter")
-        );
-        let hint = "a retry fills at most half of `--max-bytes`; repeat it once the waiting messages are being delivered, or raise that limit";
-        Err(Problem::new(Code::Conflict, error).with_hint(hint).into())
+        Err(problem.into())
     }
 
     async fn retry_selected(&self) -> Result<Retried, Failure> {
@@ -291,6 +312,9 @@ impl Messages<'_> {
             total.count += result.count;
             if let Some(remaining) = result.remaining {
                 *total.remaining.get_or_insert(0) += remaining;
+            }
+            if let Some(expired) = result.expired {
+                *total.expired.get_or_insert(0) += expired;
             }
             if result.next.is_none() {
                 return Ok(total);
