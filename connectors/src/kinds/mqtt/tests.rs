@@ -15,7 +15,7 @@ use tokio::time::{self, Instant};
 
 use super::link::{Link, Outgoing};
 use super::*;
-use crate::contract::{Fault, Outcome};
+use crate::contract::{Fault, Incoming, Outcome};
 use crate::settings::Context;
 use crate::sockets::Sockets;
 use crate::tenancy::Tenancy;
@@ -182,6 +182,116 @@ async fn temporary_refusal_leaves_the_publishers_later_messages_unsettled() {
     let link = link(Version::V5, script).await;
     let faults = vec![Fault::Overloaded, Fault::Rejected];
     assert_eq!(request(&link, 0..20).await, (vec![3, 4, 13], faults));
+}
+
+#[tokio::test]
+async fn puback_with_a_nonstandard_reason_fails_only_its_message() {
+    let script = |number| match number {
+        3 => Response::Ack(ReasonCode::PacketTooLarge),
+        5 => Response::Ack(ReasonCode::AdministrativeAction),
+        _ => ACCEPT,
+    };
+    let link = link(Version::V5, script).await;
+    let faults = vec![Fault::Rejected, Fault::Ambiguous];
+    assert_eq!(request(&link, 0..20).await, (vec![3, 5, 15], faults));
+}
+
+/// A QoS 1 PUBLISH of MQTT 5, whose fields are not validated.
+fn raw_publish(id: u8, topic: &[u8], properties: &[u8], payload: &[u8]) -> Vec<u8> {
+    let topic_length = [0, topic.len() as u8];
+    let id_and_length = [0, id, properties.len() as u8];
+    let fields: [&[u8]; 5] = [&topic_length, topic, &id_and_length, properties, payload];
+    let mut remaining: usize = fields.iter().map(|field| field.len()).sum();
+    let mut packet = vec![0x32];
+    while remaining >= 0x80 {
+        packet.push(remaining as u8 | 0x80);
+        remaining >>= 7;
+    }
+    packet.push(remaining as u8);
+    for field in fields {
+        packet.extend_from_slice(field);
+    }
+    packet
+}
+
+#[tokio::test]
+async fn invalid_or_oversized_publish_becomes_a_dead_letter_and_is_then_acknowledged() {
+    const VALID: &[u8] = b"\x26\0\x01k\0\x01v";
+    let bad_properties: [&[u8]; 7] = [
+        b"\x08\0\0",
+        b"\x08\0\x01#",
+        b"\x01\x02",
+        b"\x03\0\x01\0",
+        b"\x26\0\x01\xff\0\x01v",
+        b"\x02\0\0\0\x09\x02\0\0\0\x09",
+        b"\x11\0\0\0\x09",
+    ];
+    let bad_topics: [&[u8]; 4] = [b"", b"t/#", b"t/\xff", b"t/\0"];
+    let mut output = Vec::new();
+    let connack = Packet::ConnAck(ConnAck::new(ReasonCode::Success));
+    encode(Version::V5, &connack, &mut output);
+    for (id, bad) in (1..).zip(bad_properties) {
+        output.extend(raw_publish(id, b"t", &[bad, VALID].concat(), b"x"));
+    }
+    for (id, topic) in (8..).zip(bad_topics) {
+        output.extend(raw_publish(id, topic, VALID, b"x"));
+    }
+    let oversized = vec![0; quorate_client::MAX_PACKET_BYTES];
+    output.extend(raw_publish(12, b"t", VALID, &oversized));
+    output.extend(raw_publish(13, b"t", VALID, b"good"));
+
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let spec = ConnectorSpec {
+        url: format!("mqtt://{}", listener.local_addr().unwrap()),
+        ..ConnectorSpec::default()
+    };
+    let context = Context::for_connection_test(Tenancy::of_default(), Sockets::new(1));
+    let topics = [TopicFilter::new("#").unwrap()];
+    let settings = Settings::new(&spec, &Options::default(), &topics, context).unwrap();
+    let broker = tokio::spawn(async move {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        stream.write_all(&output).await.unwrap();
+        let mut input = Vec::new();
+        let mut acknowledged = Vec::new();
+        loop {
+            while let Split::Complete { frame, len } = split(&input, 1 << 16).unwrap() {
+                match decode(Version::V5, frame).unwrap() {
+                    Packet::PubAck(ack) => acknowledged.push(ack.packet_id.get()),
+                    Packet::Disconnect(_) => return acknowledged,
+                    _ => {}
+                }
+                input.drain(..len);
+            }
+            assert_ne!(stream.read_buf(&mut input).await.unwrap(), 0);
+        }
+    });
+    let opening = open_source(&settings, String::new()).unwrap();
+    let mut source = opening.await.unwrap();
+    let mut batch = Vec::new();
+    while batch.len() < 13 {
+        batch = source.receive().await.unwrap();
+    }
+
+    for (id, incoming) in (1..).zip(&batch[..12]) {
+        let Incoming::Invalid { reason, message } = incoming else {
+            panic!("message {id} is no dead letter");
+        };
+        // A retry publishes only those that have a topic.
+        assert_eq!(message.topic, if id <= 7 { "t" } else { "" }, "{reason}");
+        assert!(message.properties.starts_with(VALID), "{reason}");
+        if id == 12 {
+            assert!(reason.contains("exceeds the limit"), "{reason}");
+            assert!(message.payload.len() <= 1 << 20);
+        } else {
+            assert_eq!(message.payload, b"x");
+        }
+    }
+    assert!(matches!(&batch[12], Incoming::Message(good) if good.payload == b"good"));
+
+    // The last two have not been stored.
+    source.acknowledge(11);
+    source.close(false).await.unwrap();
+    assert_eq!(broker.await.unwrap(), Vec::from_iter(1..=11_u16));
 }
 
 #[tokio::test]
