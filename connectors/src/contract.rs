@@ -378,8 +378,8 @@ pub enum Incoming {
     /// It cannot be expressed as an MQTT message, and becomes a dead letter.
     Invalid {
         reason: String,
-        /// The whole payload, and as much of the rest as MQTT allows. A retry publishes this,
-        /// unless its topic is empty or invalid.
+        /// As much of it as MQTT allows. A retry publishes this, unless its topic is empty or
+        /// invalid, as it must be if the payload is incomplete.
         message: IncomingMessage,
     },
 }

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use quorate_model::retained::QoS;
-use quorate_mqtt::codec::frame::{Frame, Split, split};
+use quorate_mqtt::codec::frame::{Frame, MAX_FIXED_HEADER_BYTES, Split, split};
+use quorate_mqtt::codec::lenient::{decode_from_server, salvage_publish};
 use quorate_mqtt::codec::{
-    SubscriptionIds, UserProperties, decode, encode, encode_within, write_properties,
+    DecodeError, SubscriptionIds, UserProperties, encode, encode_within, write_properties,
 };
 use quorate_mqtt::packet::{
     Acknowledgement, CLUSTER_PROPERTY, ConnAck, Connect, Diagnostics, Disconnect, FilterRequest,
@@ -29,8 +30,10 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::endpoint::{Endpoint, Stream};
 use crate::error::{Error, invalid, lost, refused, timed_out};
 
-/// The largest packet in either direction. The server does not send larger ones.
+/// The largest packet in either direction. An MQTT 3 server cannot be told, and may send larger ones.
 pub const MAX_PACKET_BYTES: usize = 64 << 20;
+/// How much of a larger packet is kept. It includes any topic and the packet ID.
+const OVERSIZED_HEAD_BYTES: usize = 1 << 20;
 const READ_BYTES: usize = 16 << 10;
 /// Publishing pauses while this much output is unwritten, or this many requests are unanswered.
 const MAX_UNSENT_BYTES: usize = 64 << 10;
@@ -54,7 +57,25 @@ pub struct Message {
     /// As encoded by [`write_properties`].
     pub properties: Vec<u8>,
     pub expiry_s: Option<u32>,
+    /// If set, the other fields hold what could be read of an invalid or oversized packet.
+    pub damage: Option<Damage>,
     packet_id: Option<PacketId>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum Damage {
+    /// The topic and payload are intact. Invalid properties are left out.
+    Metadata(DecodeError),
+    /// The topic is invalid, or the payload is not exactly the one that was published.
+    Content(DecodeError),
+}
+
+/// A packet that has been removed from the input.
+struct OwnedFrame {
+    first_byte: u8,
+    body: Bytes,
+    /// Why `body` is only the start of the packet.
+    truncation: Option<DecodeError>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,6 +100,8 @@ pub struct Connection {
     reader: ReadHalf<Box<dyn Stream>>,
     writer: WriteHalf<Box<dyn Stream>>,
     input: BytesMut,
+    /// The head of an oversized packet, and how many of its bytes are still to be discarded.
+    oversized: Option<(OwnedFrame, usize)>,
     output: Vec<u8>,
     /// Whether `output`, or the TLS stream, holds bytes that have not reached the socket.
     unflushed: bool,
@@ -139,6 +162,7 @@ impl Connection {
             reader,
             writer,
             input: BytesMut::new(),
+            oversized: None,
             output: Vec::new(),
             unflushed: false,
             state: State::Connecting,
@@ -297,10 +321,8 @@ impl Connection {
     /// changed [`is_idle`](Self::is_idle) and [`can_publish`](Self::can_publish). Cancel safe.
     pub async fn next(&mut self) -> Result<Option<Message>, Error> {
         loop {
-            if let Some((first_byte, body)) = self.take_frame()? {
-                let body = &body[..];
-                let packet = decode(self.version, Frame { first_byte, body }).map_err(invalid)?;
-                return self.handle(packet);
+            if let Some(frame) = self.take_frame()? {
+                return self.handle_frame(&frame);
             }
             let deadline = self.check_timers()?;
             let was_accepted = self.state != State::Connecting;
@@ -416,16 +438,89 @@ impl Connection {
         }
     }
 
-    /// Removes the first complete packet from the input, and returns its first byte and its body.
-    fn take_frame(&mut self) -> Result<Option<(u8, Bytes)>, Error> {
-        let first = split(&self.input, MAX_PACKET_BYTES).map_err(invalid)?;
-        let Split::Complete { frame, len } = first else {
-            return Ok(None);
+    /// Removes the first complete packet from the input.
+    fn take_frame(&mut self) -> Result<Option<OwnedFrame>, Error> {
+        if self.oversized.is_some() {
+            return Ok(self.skip_oversized());
+        }
+        let (frame, len) = match split(&self.input, MAX_PACKET_BYTES) {
+            Ok(Split::Complete { frame, len }) => (frame, len),
+            Ok(Split::Partial { .. }) => return Ok(None),
+            Err(error @ DecodeError::TooLarge { bytes, .. }) if self.state != State::Connecting => {
+                if self.input.len() < OVERSIZED_HEAD_BYTES {
+                    return Ok(None);
+                }
+                let head = self.input.split_to(OVERSIZED_HEAD_BYTES).freeze();
+                let frame = OwnedFrame {
+                    first_byte: head[0],
+                    // A remaining length of this size takes all four bytes.
+                    body: head.slice(MAX_FIXED_HEADER_BYTES..),
+                    truncation: Some(error),
+                };
+                self.oversized = Some((frame, bytes - OVERSIZED_HEAD_BYTES));
+                return Ok(self.skip_oversized());
+            }
+            Err(error) => return Err(invalid(error)),
         };
         let first_byte = frame.first_byte;
         let body_bytes = frame.body.len();
         self.input.advance(len - body_bytes);
-        Ok(Some((first_byte, self.input.split_to(body_bytes).freeze())))
+        Ok(Some(OwnedFrame {
+            first_byte,
+            body: self.input.split_to(body_bytes).freeze(),
+            truncation: None,
+        }))
+    }
+
+    /// Discards what has arrived of the oversized packet, and returns its head once that is all.
+    fn skip_oversized(&mut self) -> Option<OwnedFrame> {
+        let (_, remaining) = self.oversized.as_mut()?;
+        let count = self.input.len().min(*remaining);
+        self.input.advance(count);
+        *remaining -= count;
+        if *remaining > 0 {
+            return None;
+        }
+        self.oversized.take().map(|(frame, _)| frame)
+    }
+
+    fn handle_frame(&mut self, owned: &OwnedFrame) -> Result<Option<Message>, Error> {
+        let frame = Frame {
+            first_byte: owned.first_byte,
+            body: &owned.body[..],
+        };
+        let decoded = match owned.truncation {
+            Some(error) => Err(error),
+            None => decode_from_server(self.version, frame),
+        };
+        let error = match decoded {
+            // This client allows no topic aliases.
+            Ok(Packet::Publish(publish)) if publish.topic.is_empty() => DecodeError::NoTopic,
+            Ok(packet) => return self.handle(packet),
+            Err(error) => error,
+        };
+        let salvaged = salvage_publish(self.version, frame);
+        let Some(publish) = salvaged.filter(|_| self.state != State::Connecting) else {
+            return Err(invalid(error));
+        };
+        if self.answer_retransmission(publish.packet_id) {
+            return Ok(None);
+        }
+        let damage = if publish.is_publishable && owned.truncation.is_none() {
+            Damage::Metadata(error)
+        } else {
+            Damage::Content(error)
+        };
+        Ok(Some(Message {
+            topic: String::from_utf8_lossy(publish.topic).into_owned(),
+            payload: publish.payload.to_vec(),
+            qos: publish.qos,
+            retain: publish.retain,
+            properties: publish.properties,
+            expiry_s: publish.expiry_s,
+            damage: Some(damage),
+            packet_id: publish.packet_id,
+        }))
     }
 
     fn handle(&mut self, packet: Packet<'_>) -> Result<Option<Message>, Error> {
@@ -522,10 +617,17 @@ impl Connection {
         }
     }
 
+    /// Repeats the PUBREC of a QoS 2 message that has been delivered. Returns false for any other.
+    fn answer_retransmission(&mut self, id: Option<PacketId>) -> bool {
+        let Some(id) = id.filter(|id| self.unreleased.contains(id)) else {
+            return false;
+        };
+        self.queue(&Packet::PubRec(success(id)));
+        true
+    }
+
     fn receive(&mut self, publish: &Publish<'_>) -> Option<Message> {
-        if let Some(id) = publish.packet_id.filter(|id| self.unreleased.contains(id)) {
-            // A retransmission of a QoS 2 message that has been delivered.
-            self.queue(&Packet::PubRec(success(id)));
+        if self.answer_retransmission(publish.packet_id) {
             return None;
         }
         let mut properties = Vec::new();
@@ -537,6 +639,7 @@ impl Connection {
             retain: publish.retain,
             properties,
             expiry_s: publish.properties.expiry_s,
+            damage: None,
             packet_id: publish.packet_id,
         })
     }

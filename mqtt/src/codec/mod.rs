@@ -14,6 +14,7 @@ mod auth;
 mod connack;
 mod connect;
 mod disconnect;
+pub mod lenient;
 mod publish;
 mod suback;
 mod subscribe;

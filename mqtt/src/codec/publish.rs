@@ -19,9 +19,9 @@ use crate::wire::writer::{write_length_prefixed, write_string, write_variable_in
 
 pub(super) const PACKET_TYPE: u8 = 3;
 const DUP_FLAG: u8 = 0b1000;
-const RETAIN_FLAG: u8 = 0b0001;
+pub(super) const RETAIN_FLAG: u8 = 0b0001;
 
-const ALLOWED_PROPERTIES: PropertySet = PropertySet::new(&[
+pub(super) const ALLOWED_PROPERTIES: PropertySet = PropertySet::new(&[
     id::PAYLOAD_FORMAT,
     id::MESSAGE_EXPIRY,
     id::CONTENT_TYPE,

@@ -180,7 +180,12 @@ fn read_value<'a>(reader: &mut Reader<'a>, id: u8) -> Result<Property<'a>, Decod
             QoS::AtMostOnce
         }),
         id::RETAIN_AVAILABLE => Property::RetainAvailable(read_bool(reader, id)?),
-        id::USER_PROPERTY => Property::User(reader.string()?, reader.string()?),
+        id::USER_PROPERTY => {
+            // Both are consumed first, so that a lenient caller can continue after an invalid key.
+            let key = reader.string();
+            let value = reader.string();
+            Property::User(key?, value?)
+        }
         id::MAXIMUM_PACKET_SIZE => {
             Property::MaximumPacketSize(NonZeroU32::new(reader.u32()?).ok_or(zero_error)?)
         }

@@ -255,7 +255,7 @@ impl Driver {
                 }) => {
                     let pending = self.take_in_flight(id);
                     self.forget_retained(&pending.message);
-                    pending.fail(&SendError::new(refusal_fault(reason), description));
+                    pending.fail(&SendError::new(puback_fault(reason), description));
                 }
                 Err(error) => return error,
             }
@@ -410,6 +410,18 @@ fn disconnect_fault(error: &Error, peer: &Peer) -> Fault {
         // Quorate gives a reason whenever it objects to a message.
         Error::Lost { .. } if peer.cluster_id.is_none() => Fault::Ambiguous,
         _ => Fault::Unavailable,
+    }
+}
+
+/// A PUBACK concerns one message, so only a reason that describes the broker is an outage.
+const fn puback_fault(reason: ReasonCode) -> Fault {
+    let describes_broker = matches!(
+        reason,
+        ReasonCode::ServerUnavailable | ReasonCode::ServerBusy | ReasonCode::ServerShuttingDown
+    );
+    match refusal_fault(reason) {
+        Fault::Unavailable if !describes_broker => Fault::Ambiguous,
+        fault => fault,
     }
 }
 

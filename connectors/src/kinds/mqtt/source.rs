@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_client::{Connection, Error, Message};
+use quorate_client::{Connection, Damage, Error, Message};
 use quorate_model::object::{published_topic, stored_filter};
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::reserved::object_topic;
-use quorate_mqtt::codec::{UserProperties, parse_properties, write_properties};
+use quorate_mqtt::codec::{DecodeError, UserProperties, parse_properties, write_properties};
 use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
 use tokio::time::{Instant, timeout_at};
 
@@ -201,6 +201,9 @@ impl MqttSource<'_> {
     }
 
     fn convert(&self, message: &Message) -> Incoming {
+        if let Some(Damage::Content(error)) = message.damage {
+            return unpublishable(message, error);
+        }
         let mut parsed = Vec::new();
         let mut rebuilt = Vec::new();
         let mut properties = parse_properties(&message.properties, &mut parsed).unwrap_or_default();
@@ -225,7 +228,7 @@ impl MqttSource<'_> {
         properties.user_properties = with_properties(existing, &added, &mut rebuilt);
         let mut encoded = Vec::new();
         write_properties(&properties, &mut encoded);
-        Incoming::Message(IncomingMessage {
+        let converted = IncomingMessage {
             topic,
             key: None,
             payload: message.payload.clone(),
@@ -233,7 +236,32 @@ impl MqttSource<'_> {
             retain: message.retain && self.bridge.keeps_retain,
             properties: encoded,
             expiry_s: message.expiry_s,
-        })
+        };
+        match message.damage {
+            Some(Damage::Metadata(error)) => Incoming::Invalid {
+                reason: format!("{error}; a retry publishes it without its invalid properties"),
+                message: converted,
+            },
+            _ => Incoming::Message(converted),
+        }
+    }
+}
+
+/// A dead letter without a topic, which no retry publishes.
+fn unpublishable(message: &Message, error: DecodeError) -> Incoming {
+    let kept = message.payload.len();
+    let topic = &message.topic;
+    Incoming::Invalid {
+        reason: format!("{error}; kept {kept} bytes of the message to {topic:?}"),
+        message: IncomingMessage {
+            topic: String::new(),
+            key: Some(topic.clone()),
+            payload: message.payload.clone(),
+            qos: message.qos,
+            retain: false,
+            properties: message.properties.clone(),
+            expiry_s: message.expiry_s,
+        },
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use quorate_admin::api::{Code, Payload, Problem};
-use quorate_client::{Connection, Message};
+use quorate_client::{Connection, Damage, Error, Message};
 use quorate_model::object::stored_filter;
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
@@ -113,6 +113,13 @@ async fn receive(
             }
         }
         if let Some(message) = message.filter(|_| !args.exit_when_subscribed) {
+            match message.damage {
+                Some(Damage::Content(error)) => {
+                    return Err(Error::InvalidPacket(error.to_string()).into());
+                }
+                Some(Damage::Metadata(_)) => output.note("ignoring a message's invalid properties"),
+                None => {}
+            }
             // Print first, so that a persistent session keeps a message that cannot be written.
             print(&message, args, output)?;
             connection.acknowledge(&message);
