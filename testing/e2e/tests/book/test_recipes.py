@@ -4,7 +4,8 @@ import shutil
 
 import pytest
 
-from quorate_e2e.cluster import HOST, local_cluster
+from quorate_e2e import mqtt
+from quorate_e2e.cluster import HOST, local_cluster, wait_until
 from quorate_e2e.pages import Reader
 from quorate_e2e.servers import InfluxDb, Kafka, Mosquitto, Postgres, Webhook
 
@@ -59,9 +60,15 @@ def test_republish(reader):
     reader.follow("guides/republish.md")
 
 
-def test_influxdb(reader):
-    with InfluxDb(port=8086):
+def test_influxdb(cluster, reader):
+    with InfluxDb(port=8086) as server:
         reader.follow("guides/influxdb.md")
+        # The first reading must not decide the field's type.
+        with mqtt.connect(cluster.replicants[0], "sensor") as client:
+            client.publish("plant/1", b'{"temp": "n/a"}')
+            client.publish("plant/1", b'{"temp": 21.5}')
+        wait_until("a point is stored", lambda: server.query("SELECT celsius FROM climate"))
+        assert [celsius for _, celsius in server.query("SELECT celsius FROM climate")] == [21.5]
 
 
 def test_kafka(reader, pki):

@@ -5,6 +5,7 @@ import re
 import pytest
 
 from quorate_e2e.cluster import HOST
+from quorate_e2e.connectors import CommandFailed
 from quorate_e2e.network import proxied
 from quorate_e2e.rig import BINARY_PAYLOAD, numbered, payloads, stream_messages
 from quorate_e2e.servers import Mosquitto, Postgres
@@ -169,6 +170,43 @@ def test_source_subscribes_in_a_session_that_it_adopts(rig, mosquitto):
     source.run("update", client_id=rig.name)
     rig.client(mosquitto.port).publish(rig.topic, "x")
     source.wait_for_worker(delivered=1)
+
+
+def test_source_asks_before_it_leaves_its_session(rig, mosquitto):
+    source = rig.source(mosquitto.url, topic=rig.topic)
+    source.run("pause")
+    rig.client(mosquitto.port).publish(rig.topic, "x")
+    for edit in [{"client_id": rig.name}, {"from": f"mqtt://{HOST}:{mosquitto.password_port}"}]:
+        with pytest.raises(CommandFailed, match="leaves its session"):
+            source.run("update", no_test=True, **edit)
+    source.run("update", protocol="3.1.1")
+    source.run("resume")
+    source.wait_for_worker(delivered=1)
+
+
+def test_refused_filter_is_retried_while_the_others_flow(rig):
+    other = rig.other_node()
+    source = rig.source(f"mqtt://{HOST}:{other.mqtt_port}", topic=[rig.topic, "$queue/late/#"])
+    remote = rig.client(other.mqtt_port)
+    remote.publish(rig.topic, "x")
+    worker = source.wait_for_worker(delivered=1, state="failing")
+    assert "$queue/late/#" in worker["last_error"]
+    other.cli("queue", "create", "late", "--topic", "jobs")
+    remote.publish("jobs", "y")
+    source.wait_for_worker(delivered=2, state="running")
+
+
+def test_source_drops_a_filter_that_was_accepted_beside_a_refused_one(rig):
+    other = rig.other_node()
+    removed = f"{rig.name}/removed"
+    source = rig.source(f"mqtt://{HOST}:{other.mqtt_port}", topic=[removed, "$queue/missing/#"])
+    source.run("update", topic=rig.topic)
+    source.wait_for_worker(state="running")
+    subscriber = rig.subscriber(f"{rig.name}/#")
+    remote = rig.client(other.mqtt_port)
+    remote.publish(removed, "x")
+    remote.publish(rig.topic, "end")
+    assert not subscriber.receive_until(b"end")
 
 
 def test_prefixes(rig, mosquitto):

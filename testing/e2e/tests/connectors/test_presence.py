@@ -55,6 +55,14 @@ def test_own_table_is_corrected(rig, postgres):
     wait_online(rig, postgres, sink, [rig.name])
 
 
+def test_client_id_that_the_database_cannot_encode_does_not_stop_a_roll_call(rig, postgres):
+    postgres.query("CREATE DATABASE latin ENCODING 'LATIN1' TEMPLATE template0")
+    connect(rig, "\N{GRINNING FACE}")
+    connect(rig, "caf\N{LATIN SMALL LETTER E WITH ACUTE}")
+    sink = rig.sink(postgres.url.removesuffix("postgres") + "latin", topic=EVENTS)
+    sink.wait_for_worker(delivered=2)
+
+
 def test_sink_that_has_refused_messages_takes_another_roll_call(rig, webhook):
     sink = rig.sink(webhook.url, topic=EVENTS, max_bytes="32KiB", overflow="refuse")
 
