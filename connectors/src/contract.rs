@@ -157,6 +157,12 @@ impl From<Unavailable> for SendError {
 
 /// A connection to a source's server. It is dropped after any error.
 pub trait Source: Send {
+    /// Precedes the first `receive`, once the initial position has been saved. A connection test
+    /// omits it.
+    fn start(&mut self) -> Attempt<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Waits for a batch of bounded size, which may be empty. The previous one has been acknowledged.
     fn receive(&mut self) -> Attempt<'_, Vec<Incoming>>;
 
@@ -170,7 +176,7 @@ pub trait Source: Send {
     }
 
     /// Why some of the server's messages cannot be received, although the connection has not
-    /// failed. It changes only in `receive`, which then returns.
+    /// failed. It changes only in `start`, and in `receive`, which then returns.
     fn partial_outage(&self) -> Option<&Unavailable> {
         None
     }

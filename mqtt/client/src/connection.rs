@@ -269,7 +269,12 @@ impl Connection {
     }
 
     /// `filter` must be a valid topic filter. [`next`](Self::next) fails if the server refuses it.
-    pub fn subscribe(&mut self, filter: &str, options: SubscriptionOptions) -> Result<(), Error> {
+    pub fn subscribe(
+        &mut self,
+        filter: &str,
+        options: SubscriptionOptions,
+    ) -> Result<PacketId, Error> {
+        let packet_id = self.next_id;
         let mut bytes = Vec::new();
         SubscribeRequests::write(
             [FilterRequest { filter, options }],
@@ -277,14 +282,14 @@ impl Connection {
             &mut bytes,
         );
         let subscribe = Packet::Subscribe(Subscribe {
-            packet_id: self.next_id,
+            packet_id,
             subscription_id: None,
             user_properties: UserProperties::default(),
             requests: SubscribeRequests::from_encoded(&bytes),
         });
         self.queue_within_limit(&subscribe)?;
         self.await_response(filter);
-        Ok(())
+        Ok(packet_id)
     }
 
     pub fn unsubscribe(&mut self, filter: &str) -> Result<(), Error> {

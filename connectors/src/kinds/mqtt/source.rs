@@ -12,6 +12,7 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::reserved::object_topic;
 use quorate_mqtt::codec::{DecodeError, UserProperties, parse_properties, write_properties};
 use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
+use quorate_mqtt::packet_id::PacketId;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -30,6 +31,17 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// It then shows as failing after this time, which lets it move to another node. Only the
 /// keep-alive ends the connection, because the link may just be slow.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// The least time between two attempts at a refused filter. An idle source waits for its next ping.
+const RESUBSCRIBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A filter that the broker has not accepted on this connection.
+struct Unconfirmed<'a> {
+    filter: &'a TopicFilter,
+    /// The SUBSCRIBE that awaits its response.
+    request: Option<PacketId>,
+    /// Stays during a retry.
+    refusal: Option<Unavailable>,
+}
 
 struct MqttSource<'a> {
     bridge: Bridge<'a>,
@@ -41,9 +53,12 @@ struct MqttSource<'a> {
     unacknowledged: VecDeque<Message>,
     /// The size of `unacknowledged` when the batch was collected.
     batch_bytes: usize,
-    /// The filters that the session is known to have. They are the source's position.
+    /// All filters that the session may have. They are the source's position, which is saved before
+    /// the first SUBSCRIBE, so that a later worker knows what to unsubscribe from.
     subscribed: Vec<String>,
-    /// Set while the broker does not respond.
+    unconfirmed: Vec<Unconfirmed<'a>>,
+    next_subscribe: Instant,
+    /// Set while the broker does not respond, or refuses a filter.
     outage: Option<Unavailable>,
     _permit: SocketPermit,
 }
@@ -61,7 +76,7 @@ pub(super) fn open_source(settings: &Settings, position: String) -> OpenedSource
         // A test under the configured client ID must not discard that client's session.
         let is_connection_test = settings.context.is_connection_test;
         let is_persistent = !is_connection_test || settings.get(CLIENT_ID).is_some();
-        let mut connection = bridge
+        let connection = bridge
             .dialer
             .connect(is_persistent.then_some(expiry_s))
             .await?;
@@ -73,10 +88,12 @@ pub(super) fn open_source(settings: &Settings, position: String) -> OpenedSource
             );
             subscribed.clear();
         }
-        if !is_connection_test {
-            update_subscriptions(&mut connection, &subscribed, &settings.topics)?;
+        for filter in &settings.topics {
+            if !subscribed.iter().any(|known| known == filter.as_str()) {
+                subscribed.push(filter.as_str().to_owned());
+            }
         }
-        let mut source = MqttSource {
+        let source = MqttSource {
             guard: bridge.loop_guard(connection.cluster_id()),
             reads_only_objects: settings.topics.iter().all(is_object_filter),
             bridge,
@@ -84,13 +101,11 @@ pub(super) fn open_source(settings: &Settings, position: String) -> OpenedSource
             unacknowledged: VecDeque::new(),
             batch_bytes: 0,
             subscribed,
+            unconfirmed: Vec::new(),
+            next_subscribe: Instant::now(),
             outage: None,
             _permit: permit,
         };
-        // A resumed session can send messages ahead of the SUBACKs.
-        while !source.connection()?.is_idle() && !source.is_batch_full() {
-            source.poll().await?;
-        }
         let source: Box<dyn Source> = Box::new(source);
         Ok(source)
     }))
@@ -98,28 +113,6 @@ pub(super) fn open_source(settings: &Settings, position: String) -> OpenedSource
 
 fn is_object_filter(filter: &TopicFilter) -> bool {
     object_topic(stored_filter(filter.clone()).as_str()).is_some()
-}
-
-/// Repeats the subscriptions that the session should have, because it may be another than expected.
-fn update_subscriptions(
-    connection: &mut Connection,
-    old: &[String],
-    new: &[TopicFilter],
-) -> Result<(), Error> {
-    let options = SubscriptionOptions {
-        retain_as_published: true,
-        retain_handling: RetainHandling::IfNew,
-        ..SubscriptionOptions::from_qos(QoS::AtLeastOnce)
-    };
-    for filter in new {
-        connection.subscribe(filter.as_str(), options)?;
-    }
-    for filter in old {
-        if !new.iter().any(|new| new.as_str() == filter) {
-            connection.unsubscribe(filter)?;
-        }
-    }
-    Ok(())
 }
 
 impl MqttSource<'_> {
@@ -134,13 +127,80 @@ impl MqttSource<'_> {
             || self.batch_bytes >= MAX_SOURCE_BATCH_BYTES
     }
 
+    /// Repeats the subscriptions that the session should have, because it may be another than
+    /// expected.
+    fn update_subscriptions(&mut self) -> Result<(), Unavailable> {
+        let settings = self.bridge.settings;
+        for filter in &settings.topics {
+            self.unconfirmed.push(Unconfirmed {
+                filter,
+                request: None,
+                refusal: None,
+            });
+        }
+        self.subscribe_unconfirmed()?;
+        for old in self.subscribed.clone() {
+            if !settings.topics.iter().any(|new| new.as_str() == old) {
+                self.connection()?.unsubscribe(&old)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn subscribe_unconfirmed(&mut self) -> Result<(), Error> {
+        let Some(connection) = &mut self.connection else {
+            return Ok(());
+        };
+        let options = SubscriptionOptions {
+            retain_as_published: true,
+            retain_handling: RetainHandling::IfNew,
+            ..SubscriptionOptions::from_qos(QoS::AtLeastOnce)
+        };
+        for entry in &mut self.unconfirmed {
+            if entry.request.is_none() {
+                entry.request = Some(connection.subscribe(entry.filter.as_str(), options)?);
+            }
+        }
+        self.next_subscribe = Instant::now() + RESUBSCRIBE_INTERVAL;
+        Ok(())
+    }
+
+    fn refusals(&self) -> impl Iterator<Item = &Unavailable> {
+        self.unconfirmed
+            .iter()
+            .filter_map(|entry| entry.refusal.as_ref())
+    }
+
     /// Makes any progress on the connection. Cancel safe.
     async fn poll(&mut self) -> Result<(), Unavailable> {
-        if let Some(message) = self.connection()?.next().await? {
-            self.batch_bytes +=
-                message.topic.len() + message.properties.len() + message.payload.len();
-            self.unacknowledged.push_back(message);
-        } else if self.connection()?.is_idle() {
+        let progress = self.connection()?.next().await;
+        match progress {
+            Ok(Some(message)) => {
+                self.batch_bytes +=
+                    message.topic.len() + message.properties.len() + message.payload.len();
+                self.unacknowledged.push_back(message);
+                return Ok(());
+            }
+            Ok(None) => {
+                if let Some(id) = self.connection()?.take_accepted() {
+                    self.unconfirmed.retain(|entry| entry.request != Some(id));
+                }
+            }
+            Err(Error::Refused {
+                description,
+                request: Some(id),
+                ..
+            }) => {
+                let mut entries = self.unconfirmed.iter_mut();
+                if let Some(entry) = entries.find(|entry| entry.request == Some(id)) {
+                    entry.request = None;
+                    entry.refusal = Some(Unavailable::new(description));
+                }
+            }
+            Err(error) => return Err(error.into()),
+        }
+        if self.connection()?.is_idle() {
+            // The removed filters are gone. A refused one may remain from an earlier connection.
             let topics = &self.bridge.settings.topics;
             self.subscribed = topics.iter().map(ToString::to_string).collect();
         }
@@ -150,12 +210,19 @@ impl MqttSource<'_> {
     /// Returns once there is a message, or `outage` has changed.
     async fn wait_for_message(&mut self) -> Result<(), Unavailable> {
         while self.unacknowledged.is_empty() {
+            if Instant::now() >= self.next_subscribe {
+                self.subscribe_unconfirmed()?;
+            }
             let mut is_responsive = self.hears_within(PING_INTERVAL).await?;
             if !is_responsive {
                 self.connection()?.ping();
                 is_responsive = self.hears_within(PING_TIMEOUT).await?;
             }
-            let outage = (!is_responsive).then(|| Unavailable::new("the broker does not respond"));
+            let outage = if is_responsive {
+                self.refusals().next().cloned()
+            } else {
+                Some(Unavailable::new("the broker does not respond"))
+            };
             if outage != self.outage {
                 self.outage = outage;
                 break;
@@ -266,6 +333,24 @@ fn unpublishable(message: &Message, error: DecodeError) -> Incoming {
 }
 
 impl Source for MqttSource<'_> {
+    fn start(&mut self) -> Attempt<'_, ()> {
+        Box::pin(async move {
+            self.update_subscriptions()?;
+            // A resumed session can send messages ahead of the SUBACKs.
+            while !self.connection()?.is_idle() && !self.is_batch_full() {
+                self.poll().await?;
+            }
+            let refusal = self.refusals().next().cloned();
+            // Nothing is lost by reconnecting, and some brokers load rights only then.
+            let refuses_all = self.refusals().count() == self.bridge.settings.topics.len();
+            if refuses_all && let Some(refusal) = &refusal {
+                return Err(refusal.clone());
+            }
+            self.outage = refusal;
+            Ok(())
+        })
+    }
+
     fn receive(&mut self) -> Attempt<'_, Vec<Incoming>> {
         Box::pin(async move {
             self.wait_for_message().await?;

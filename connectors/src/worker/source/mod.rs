@@ -113,7 +113,6 @@ impl<'a> SourceWorker<'a> {
         let Some(mut source) = stop.run_until_cancelled(self.connect()).await.transpose()? else {
             return Ok(());
         };
-        self.partial_outage = None;
         while let Some(batch) = stop.run_until_cancelled(self.receive(&mut *source)).await {
             let batch = batch?;
             self.record_partial_outage(source.partial_outage());
@@ -131,7 +130,7 @@ impl<'a> SourceWorker<'a> {
 
     async fn connect(&mut self) -> Result<Box<dyn Source + 'a>, Unavailable> {
         let stored = self.position.borrow().clone();
-        let source = within(
+        let mut source = within(
             self.timeout,
             self.opener.open_source(self.settings, stored.clone())?,
         )
@@ -144,6 +143,11 @@ impl<'a> SourceWorker<'a> {
             self.host.save_position(self.id, position).await?;
             self.has_unsaved_start = false;
         }
+        let started = within(self.timeout, source.start()).await;
+        self.record_position(source.position());
+        started?;
+        self.partial_outage = None;
+        self.record_partial_outage(source.partial_outage());
         self.retrier.on_connected();
         Ok(source)
     }
