@@ -1,5 +1,5 @@
-//! Decides what an edit of a sink means for its waiting messages, and previews that. Nothing here
-//! does I/O. See "Edits" in `docs/design/connectors.md`.
+//! Decides what an edit of a connector means for its waiting messages, and previews that. Nothing
+//! here does I/O. See "Edits" in `docs/design/connectors.md`.
 
 use quorate_model::access::Tenants;
 use quorate_model::cluster::clock::ClockOffset;
@@ -11,8 +11,8 @@ use quorate_model::object::{
 
 use crate::contract::Kind;
 use crate::definition::{check, connector_of, load};
-use crate::kinds::find_kind;
 use crate::kinds::http::body_escape;
+use crate::kinds::{find_kind, session_of};
 use crate::message::Message;
 use crate::rule_test::RuleOutcome;
 use crate::settings::escaping::{self, ESCAPE};
@@ -69,6 +69,13 @@ fn not_a_sink() -> InvalidSetting {
 /// Whether the two sinks can make different things of a new message.
 pub fn reshapes(old: &ObjectSpec, new: &ObjectSpec) -> Result<bool, InvalidSetting> {
     Ok(Shape::of(old)?.differs_from(&Shape::of(new)?))
+}
+
+/// Whether `old` is an MQTT source, and `new` may not resume its session on the other broker.
+pub fn leaves_session(old: &ObjectSpec, new: &ObjectSpec) -> bool {
+    let before = old.connector().and_then(session_of);
+    let after = new.connector().and_then(session_of);
+    old.kind() == ObjectKind::Source && before.is_some() && before != after
 }
 
 /// Gives the sealed spec `new` the editions with which the messages before `end` stay as they are

@@ -6,7 +6,7 @@
 //!
 //! - `worker`: runs this node's connectors, with their retries and checkpoints.
 //! - `definition`: validates what operators write, and separates the secrets from it.
-//! - `edit`: what an edit of a sink means for its waiting messages.
+//! - `edit`: what an edit of a connector means for its waiting messages.
 //! - `rule_test`: tries a rule on a sample.
 //! - `kinds`: HTTP, PostgreSQL, Kafka, MQTT and this cluster.
 //! - `schemas`: binds rules to Protobuf schemas.

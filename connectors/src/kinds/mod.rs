@@ -10,6 +10,7 @@ use quorate_model::object::ObjectKind;
 pub use self::mqtt::attribution::original_client;
 pub(crate) use self::mqtt::republish::passes_clears;
 pub use self::mqtt::republish::{REPUBLISH_URL, SPARKPLUG_CERTIFICATES};
+pub(crate) use self::mqtt::session_of;
 use crate::contract::{Kind, Open, OpenedSink, OpenedSource, Opener};
 use crate::settings::{InvalidSetting, Settings};
 

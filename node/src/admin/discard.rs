@@ -33,6 +33,8 @@ const MAX_REASONS: usize = 10;
 #[derive(Debug, Default)]
 pub(super) struct Loss {
     messages: u64,
+    /// Further messages may be lost, in a place where they cannot be counted.
+    is_incomplete: bool,
     reasons: Vec<String>,
 }
 
@@ -46,6 +48,7 @@ impl Loss {
         };
         Self {
             messages,
+            is_incomplete: false,
             reasons: vec![describe(quantity)],
         }
     }
@@ -54,12 +57,23 @@ impl Loss {
     pub(super) fn of_service(reason: String) -> Self {
         Self {
             messages: 0,
+            is_incomplete: false,
+            reasons: vec![reason],
+        }
+    }
+
+    /// Gives up messages that another system holds.
+    pub(super) fn of_unknown_size(reason: String) -> Self {
+        Self {
+            messages: 0,
+            is_incomplete: true,
             reasons: vec![reason],
         }
     }
 
     pub(super) fn include(&mut self, other: Self) {
         self.messages += other.messages;
+        self.is_incomplete |= other.is_incomplete;
         self.reasons.extend(other.reasons);
     }
 }
@@ -76,12 +90,16 @@ pub(super) async fn check(
     let counted = timeout(COUNT_TIMEOUT, Box::pin(count)).await;
     let Loss {
         messages,
+        is_incomplete,
         mut reasons,
     } = counted.map_err(|_| uncounted())??;
     if reasons.is_empty() {
         return Ok(());
     }
     reasons.truncate(MAX_REASONS);
+    if is_incomplete {
+        return Err(refusal(reasons.join("; "), None));
+    }
     if reasons.len() > 1 && messages > 0 {
         reasons.push(format!("{messages} messages are affected in all"));
     }

@@ -17,6 +17,7 @@ mod tls_tests;
 use std::num::NonZeroU16;
 
 use quorate_client::{Connection, Endpoint, Error};
+use quorate_model::object::ConnectorSpec;
 use quorate_model::text;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::codec::UserProperties;
@@ -30,7 +31,7 @@ use crate::contract::{Kind, Open};
 use crate::loop_guard::{BRIDGE_USERS, History, LOOP_GUARD, LoopGuard, derived_client_id};
 use crate::message_id::ORIGIN;
 use crate::settings::{
-    ALLOW_V1_CERTIFICATES, InvalidSetting, OptionSpec, PASSWORD, Settings, USERNAME,
+    ALLOW_V1_CERTIFICATES, InvalidSetting, OptionSpec, PASSWORD, Settings, USERNAME, Url,
 };
 
 const LOCAL_PREFIX: OptionSpec = OptionSpec::new(
@@ -111,6 +112,21 @@ pub(super) const SOURCE: Kind = Kind {
 
 const KEEP_ALIVE_S: u16 = 30;
 const MAX_SOURCE_BATCH: u16 = 1_024;
+const PLAIN_PORT: u16 = 1883;
+const TLS_PORT: u16 = 8883;
+
+/// The host, port and configured client ID of a source's session. `None` for another kind.
+pub(crate) fn session_of(source: &ConnectorSpec) -> Option<(String, u16, Option<&str>)> {
+    let url = Url::parse(&source.url).ok()?;
+    let default_port = match url.scheme.as_str() {
+        "mqtt" => PLAIN_PORT,
+        "mqtts" => TLS_PORT,
+        _ => return None,
+    };
+    let (host, port) = url.addresses(default_port).next()?;
+    let client_id = source.options.get(CLIENT_ID.name);
+    Some((host.to_ascii_lowercase(), port, client_id))
+}
 
 /// What it takes to open a connection.
 #[derive(Clone)]
@@ -174,7 +190,7 @@ impl<'a> Bridge<'a> {
         }
         let derived_id = derived_client_id(&settings.context);
         let dialer = Dialer {
-            endpoint: settings.endpoint(1883, ("mqtts", 8883))?,
+            endpoint: settings.endpoint(PLAIN_PORT, ("mqtts", TLS_PORT))?,
             reach: settings.context.tenancy.reach(),
             client_id: settings.get(CLIENT_ID).map_or(derived_id, |id| {
                 format!("{id}{}", settings.context.share.suffix())

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use quorate_admin::api::Problem;
+use quorate_connectors::edit::leaves_session;
 use quorate_model::ids::{ObjectId, Offset, TenantId, Timestamp};
 use quorate_model::message_log::objects::{
     Amount, ListRequest, ObjectRequest, ObjectResponse, ObjectSizes, ObjectStats, PendingAction,
@@ -50,6 +51,13 @@ pub(super) async fn of_changes(
                 None => of_deletion(node, object).await?,
             };
             total.include(loss);
+            if new.is_some_and(|spec| leaves_session(&object.spec, spec)) {
+                total.include(Loss::of_unknown_size(format!(
+                    "with another client ID or broker, {} leaves its session behind, and any \
+                     messages that wait in it",
+                    label(object)
+                )));
+            }
             if let Some(spec) = new
                 && spec.kind() == ObjectKind::Queue
             {

@@ -167,7 +167,7 @@ def test_source_runs_on_a_node_without_listeners(rig, mosquitto):
 def test_source_subscribes_in_a_session_that_it_adopts(rig, mosquitto):
     rig.source(mosquitto.url, topic="unrelated", client_id=rig.name).run("pause")
     source = rig.source(mosquitto.url, topic=rig.topic)
-    source.run("update", client_id=rig.name)
+    source.run("update", client_id=rig.name, yes=True)
     rig.client(mosquitto.port).publish(rig.topic, "x")
     source.wait_for_worker(delivered=1)
 
