@@ -58,6 +58,7 @@ pub trait PresenceTable: Send + Sync {
     /// only at the end.
     fn scan<'a>(&'a self, after: &'a str, limit: usize) -> Attempt<'a, Vec<PresenceRow>>;
 
+    /// May leave out rows that it cannot look up. Their events are then repeated, which is harmless.
     fn find<'a>(&'a self, clients: &'a [&'a str]) -> Attempt<'a, Vec<PresenceRow>>;
 
     /// Also gives each row the version beside it. Leaves out those whose version has changed.

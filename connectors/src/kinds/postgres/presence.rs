@@ -104,8 +104,16 @@ impl PresenceTable for ClientTable<'_> {
 
     fn find<'a>(&'a self, clients: &'a [&'a str]) -> Attempt<'a, Vec<PresenceRow>> {
         Box::pin(async move {
-            self.query(&self.find, &[(&clients, Type::TEXT_ARRAY)])
-                .await
+            let found = self
+                .query(&self.find, &[(&clients, Type::TEXT_ARRAY)])
+                .await;
+            if found.is_ok() || clients.iter().all(|id| id.is_ascii()) {
+                return found;
+            }
+            // One ID that the database's encoding lacks fails the query. Every encoding has ASCII.
+            let mut ascii = clients.to_vec();
+            ascii.retain(|id| id.is_ascii());
+            self.query(&self.find, &[(&ascii, Type::TEXT_ARRAY)]).await
         })
     }
 
