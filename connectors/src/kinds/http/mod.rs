@@ -27,9 +27,12 @@ use crate::settings::{
 };
 
 const METHOD: OptionSpec = OptionSpec::new("method", "POST, PUT or PATCH").or("POST");
-const HEADER: OptionSpec = OptionSpec::new("header", "Request header, as NAME: TEMPLATE")
-    .input(Input::List)
-    .secret();
+const HEADER: OptionSpec = OptionSpec::new(
+    "header",
+    "Request header, as NAME: TEMPLATE; an update replaces all of them",
+)
+.input(Input::List)
+.secret();
 const SECRET: OptionSpec = OptionSpec::new(
     "secret",
     "Standard Webhooks secret, whsec_ and Base64; give two during a rotation",

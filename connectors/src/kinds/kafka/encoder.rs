@@ -25,10 +25,12 @@ pub(super) const BODY: OptionSpec = OptionSpec::new(
     "Template for the value, such as ${payload}, instead of JSON",
 )
 .shaping();
-pub(super) const HEADER: OptionSpec =
-    OptionSpec::new("header", "Further header, as NAME: TEMPLATE")
-        .input(Input::List)
-        .shaping();
+pub(super) const HEADER: OptionSpec = OptionSpec::new(
+    "header",
+    "Further header, as NAME: TEMPLATE; an update replaces all of them",
+)
+.input(Input::List)
+.shaping();
 
 /// In a compacted topic, equal keys of two tenants would replace each other.
 const KEY_WITH_TENANT: &str = "${tenant}:${clientid}";
