@@ -495,6 +495,43 @@ fn queue_asks_before_it_gets_a_topic_that_its_consumer_is_denied() {
 }
 
 #[test]
+fn queue_warns_of_jobs_on_a_removed_topic() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "single", Vec::new());
+    stdout(&node, "queue create jobs -t old/a");
+    mqtt(&node, "pub -q 1 old/a x").expect_success();
+    wait_for_value("the jobs", json!(1), || {
+        query(&node, "queue show jobs")["stats"]["messages"].take()
+    });
+    let widened = node.cli("queue update jobs -t old/#");
+    widened.expect_success();
+    assert!(!widened.stderr.contains("remain"), "{}", widened.stderr);
+    let narrowed = node.cli("queue update jobs -t new/#");
+    narrowed.expect_success();
+    assert_contains(&narrowed.stderr, "jobs on old/# remain");
+}
+
+#[test]
+fn queue_counts_a_denied_consumer_separately() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "single", Vec::new());
+    stdout(&node, "queue create jobs -t jobs/a");
+    stdout(
+        &node,
+        "acl add allow --action subscribe --topic $queue/jobs",
+    );
+    stdout(&node, "acl add allow --action subscribe --topic jobs/#");
+    let mut worker = resume(node.mqtt_address(), "worker");
+    worker.subscribe_to("$queue/jobs/#", QoS::AtLeastOnce);
+    stdout(&node, "acl remove 2 --yes");
+    worker.expect_closed();
+    let _worker = resume(node.mqtt_address(), "worker");
+    wait_for_text(&["0 connected, and 1 that the ACL rules deny"], || {
+        Ok(node.cli("queue show jobs").stdout)
+    });
+}
+
+#[test]
 fn queue_asks_before_it_gets_a_topic_that_an_unloaded_consumer_is_denied() {
     let dir = tempfile::tempdir().unwrap();
     let settings = vec!["mqtt.max_offline_sessions=0".to_owned()];

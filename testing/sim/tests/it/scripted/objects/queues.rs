@@ -131,6 +131,80 @@ fn slow_worker_withholds_no_job_and_is_disconnected_once_it_has_stalled() {
     });
 }
 
+/// A worker that fails every job of 200 bytes or more, without any delay.
+fn tiny_worker(sim: &Script, machine: u64, id: &str) -> Client {
+    let connect = Connect {
+        maximum_packet_size: 200.try_into().ok(),
+        ..Connect::new(Version::V5, id)
+    };
+    let mut client = sim.connect_with(machine, &connect);
+    client.subscribe_to("$queue/q", QoS::AtLeastOnce);
+    client
+}
+
+#[test]
+fn failing_worker_makes_no_dead_letters_while_a_healthy_one_is_busy() {
+    for machine in [2, 3] {
+        run(cluster(1, 2), move |sim| {
+            let policy = DeliveryPolicy {
+                ack_timeout_ms: 30_000,
+                ..QUICK
+            };
+            let queue = create_queue(sim, policy);
+            let mut publisher = sim.connect(2, "publisher");
+            for _ in 0..20 {
+                publisher.publish(&qos1("q/a", &[0; 300]));
+            }
+            let mut healthy = serial_worker(sim, 2, "healthy");
+            let first = healthy.receive();
+            let _tiny = tiny_worker(sim, machine, "tiny");
+            sim.sleep(5_000);
+            assert_eq!(stats(sim, queue).dead_letters, 0);
+            healthy.acknowledge(&first.as_publish());
+            for _ in 1..20 {
+                healthy.receive_and_ack();
+            }
+            assert_eq!(stats(sim, queue).held.messages, 0);
+        });
+    }
+}
+
+#[test]
+fn failing_worker_recovers_while_the_other_one_hangs() {
+    for machine in [2, 3] {
+        run(cluster(1, 2), move |sim| {
+            let queue = create_queue(sim, DeliveryPolicy::DEFAULT);
+            publish_numbers(&mut sim.connect(2, "publisher"), "q/a", 20);
+            let mut hung = serial_worker(sim, 2, "hung");
+            hung.receive();
+            let mut flaky = serial_worker(sim, machine, "flaky");
+            for _ in 0..8 {
+                let received = flaky.receive();
+                sim.sleep(100);
+                reject(&mut flaky, &received);
+            }
+            for _ in 1..20 {
+                flaky.receive_and_ack();
+            }
+            assert_eq!(stats(sim, queue).held.messages, 1);
+        });
+    }
+}
+
+#[test]
+fn failing_workers_are_not_slowed_down_if_none_succeeds() {
+    run(cluster(1, 2), |sim| {
+        let queue = create_queue(sim, QUICK);
+        let _workers = [(2, "a"), (2, "b"), (3, "c")].map(|(at, id)| tiny_worker(sim, at, id));
+        let mut publisher = sim.connect(2, "publisher");
+        for _ in 0..50 {
+            publisher.publish(&qos1("q/a", &[0; 300]));
+        }
+        sim.sleep(8_000);
+        assert_eq!(stats(sim, queue).dead_letters, 50);
+    });
+}
+
 #[test]
 fn queues_of_one_worker_take_turns() {
     run(cluster(1, 1), |sim| {
