@@ -29,6 +29,7 @@ use super::consumers::{ConsumerId, Consumers, GroupId, GroupKey};
 use super::due_order::DueOrder;
 use super::progress::Progress;
 use super::schedule::{CROWD, Occupancy, Refill, Rescanned};
+use super::streak::FailureStreak;
 use super::turns::Turns;
 
 /// The scan pauses for a logged group that has this many messages queued.
@@ -90,6 +91,20 @@ struct Registration {
     held_messages: u32,
     /// The group is in the consumer's `waiting` queue.
     is_waiting: bool,
+    /// Since its latest ack. Empty for a logged group.
+    streak: FailureStreak,
+    standing: Standing,
+}
+
+/// What a queue's consumer may be assigned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Standing {
+    /// Anything. It is not suspect, or all consumers are, so that the jobs may be at fault.
+    Good,
+    /// One message at a time, apart from those that prefer `GoodStanding`.
+    ProbeDue,
+    /// Nothing until its next probe.
+    Resting,
 }
 
 #[derive(Clone, Copy)]
@@ -108,6 +123,8 @@ enum Preference {
     Key(RoutingKey),
     /// For the retry of a queue's message: a consumer with members that succeed, if one has room.
     Succeeding,
+    /// Like `Succeeding`, but never a probe: the message has used up half of its attempts.
+    GoodStanding,
 }
 
 struct InFlight {
@@ -137,7 +154,21 @@ impl Registration {
     }
 
     const fn is_at_limit(&self) -> bool {
-        self.held >= self.limit || self.held_messages >= self.max_messages
+        let is_throttled = match self.standing {
+            Standing::Good => false,
+            Standing::ProbeDue => self.held_messages > 0,
+            Standing::Resting => true,
+        };
+        is_throttled || self.held >= self.limit || self.held_messages >= self.max_messages
+    }
+
+    /// A consumer with a member that succeeds throttles its failing members itself.
+    const fn is_suspect(&self) -> bool {
+        self.members == 0 && self.streak.is_suspect()
+    }
+
+    const fn is_trusted(&self) -> bool {
+        !self.is_suspect() && (self.members > 0 || self.limit > 0)
     }
 
     fn is_current(&self, consumers: &Consumers) -> bool {
@@ -295,6 +326,9 @@ impl GroupDeliveryState {
                 self.release(offset);
                 self.queue.remove(&offset);
                 self.queue_if_ready(unblocked);
+                if let Some(entry) = self.registration(consumer) {
+                    entry.streak.on_failed(&attempt.failure, now);
+                }
             } else if report.held.is_none() {
                 // A registration may repeat an earlier attempt, and lists what is held anyway.
                 self.on_returned(consumer, offset);
@@ -315,6 +349,23 @@ impl GroupDeliveryState {
             entry.weight = match report.limit {
                 0 => 0,
                 _ => report.members.max(1),
+            };
+            if !report.acked.is_empty() {
+                entry.streak = FailureStreak::default();
+            }
+        }
+        self.review_standings(now);
+    }
+
+    fn review_standings(&mut self, now: Timestamp) {
+        let has_trusted = self.registrations.iter().any(Registration::is_trusted);
+        for entry in &mut self.registrations {
+            entry.standing = if !has_trusted || !entry.is_suspect() {
+                Standing::Good
+            } else if entry.streak.is_probe_due(now) {
+                Standing::ProbeDue
+            } else {
+                Standing::Resting
             };
         }
     }
@@ -431,6 +482,8 @@ impl GroupDeliveryState {
                 is_hung: false,
                 held_messages: 0,
                 is_waiting: false,
+                streak: FailureStreak::default(),
+                standing: Standing::Good,
             }),
         }
         for &(offset, cost) in held.iter().filter(|(offset, _)| *offset < log_end) {
@@ -734,14 +787,17 @@ impl GroupDeliveryState {
                 } else if let Some(lane) = schedule.lane(row.key) {
                     self.turns.insert(lane, offset);
                 }
+                let preference = if row.failed_attempts == 0 {
+                    Preference::Any
+                } else if row.failed_attempts.saturating_mul(2) < schedule.policy.max_attempts {
+                    Preference::Succeeding
+                } else {
+                    Preference::GoodStanding
+                };
                 self.queue.entry(offset).or_insert(Ready {
                     cost: delivery_cost_of_size(row.bytes),
                     is_redelivery: offset < self.inherited_end || row.last_failure.is_some(),
-                    preference: if row.failed_attempts > 0 {
-                        Preference::Succeeding
-                    } else {
-                        Preference::Any
-                    },
+                    preference,
                 });
             }
         }
@@ -793,6 +849,7 @@ impl GroupDeliveryState {
             .retain(|offset| self.queue.contains_key(&offset));
         self.advance(self.committed);
         self.queue_if_ready(candidates);
+        self.review_standings(now);
     }
 
     /// Whether the group is within `1 / divisor` of its limits.
@@ -911,7 +968,7 @@ impl GroupDeliveryState {
         }
         let id = self.id;
         let preferred = match preference {
-            Preference::Any | Preference::Succeeding => None,
+            Preference::Any | Preference::Succeeding | Preference::GoodStanding => None,
             Preference::Node(node) => Some(node),
             Preference::Key(key) => {
                 let entries = self.registrations.iter();
@@ -921,13 +978,18 @@ impl GroupDeliveryState {
         };
         let index = self.registrations.iter_mut().position(|entry| {
             let is_preferred = match preference {
-                Preference::Succeeding => entry.members > 0 && !entry.is_busy,
+                Preference::Succeeding | Preference::GoodStanding => {
+                    entry.members > 0 && !entry.is_busy
+                }
                 _ => Some(entry.consumer.origin.node) == preferred,
             };
             is_preferred && entry.has_room(id, consumers)
         });
         if index.is_some() || matches!(preference, Preference::Key(_)) {
             return index;
+        }
+        if matches!(preference, Preference::GoodStanding) {
+            return self.rotate(|entry| entry.standing == Standing::Good, consumers);
         }
         let prompt = match self.progress {
             // The in-flight window of a member that hangs has room for many messages, so a node whose

@@ -7,6 +7,7 @@
 mod consumers;
 mod deliveries;
 mod due;
+mod streak;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
@@ -36,6 +37,7 @@ use quorate_mqtt::session::{
     AckLedger, DeliveryLease, DeliveryOutcome, DeliverySource, DropReason, Input, LeaseOutcome,
 };
 use quorate_mqtt::time::MonotonicTime;
+use streak::FailureStreak;
 
 use super::access::ResolvedQueue;
 use super::outlet::{self, Outlet, OutletId};
@@ -113,6 +115,7 @@ struct Tally {
     /// How many messages they can take.
     capacity: usize,
     succeeding: u32,
+    has_trusted: bool,
     is_active: bool,
 }
 
@@ -123,6 +126,9 @@ struct Queue {
     /// Includes those that have unsubscribed, until their deliveries have ended.
     members: BTreeSet<OutletId>,
     subscribed_count: u32,
+    /// Some subscribed member is not suspect, so the suspect ones get only probes. If all are
+    /// suspect, the jobs may be at fault.
+    has_trusted: bool,
     /// The members that may have room, in round-robin order. Some may have left.
     ready: VecDeque<OutletId>,
     buffer: VecDeque<Buffered>,
@@ -141,8 +147,10 @@ struct Member {
     is_subscribed: bool,
     /// This node is closing the connection for reasons of its own.
     is_excused: bool,
-    /// The latest delivery that has ended was a failure. Retries go to other members if possible.
-    is_failing: bool,
+    /// Since the latest ack.
+    streak: FailureStreak,
+    /// The size of the smallest payload that has been too large for the client.
+    too_large_from: usize,
     deliveries: Deliveries,
     waiting: Option<WaitingJob>,
 }
@@ -190,7 +198,31 @@ impl Member {
     fn is_likely_to_fail(&self, next: &Buffered) -> bool {
         let is_retry = next.delivery.failed_attempts > 0;
         let may_hang = self.deliveries.overdue_count() > 0;
-        (self.is_failing && (is_retry || may_hang)) || !self.selects(&next.message)
+        let is_too_large = next.message.payload().len() >= self.too_large_from;
+        (self.streak.is_failing() && (is_retry || may_hang))
+            || is_too_large
+            || !self.selects(&next.message)
+    }
+
+    /// Whether the member gets only probes.
+    const fn is_on_probation(&self, queue: &Queue) -> bool {
+        queue.has_trusted && self.streak.is_suspect()
+    }
+
+    fn is_probe_due(&self, now: MonotonicTime) -> bool {
+        self.deliveries.timed_count() == 0 && self.streak.is_probe_due(now)
+    }
+
+    /// Whether the member may be sent the queue's next message, provided that it has room.
+    fn may_take_next(&self, queue: &Queue, now: MonotonicTime) -> bool {
+        if !self.is_on_probation(queue) {
+            return true;
+        }
+        // Probes leave a job the second half of its attempts.
+        let can_spare_attempt = queue.buffer.front().is_some_and(|next| {
+            next.delivery.failed_attempts.saturating_mul(2) < queue.policy.max_attempts
+        });
+        can_spare_attempt && self.is_probe_due(now)
     }
 
     /// Keeps the waiting job from timing out. Returns its lease if it has waited for too long.
@@ -371,6 +403,7 @@ impl QueueHandler<'_> {
             policy,
             members: BTreeSet::new(),
             subscribed_count: 0,
+            has_trusted: true,
             ready: VecDeque::new(),
             buffer: VecDeque::new(),
             served_at: 0,
@@ -398,7 +431,8 @@ impl QueueHandler<'_> {
             topics: resolved.topics,
             is_subscribed: true,
             is_excused: false,
-            is_failing: false,
+            streak: FailureStreak::default(),
+            too_large_from: usize::MAX,
             deliveries: Deliveries::default(),
             waiting: None,
         };
@@ -640,7 +674,11 @@ impl QueueHandler<'_> {
         }
         let was_full = member.deliveries.room(member.prefetch) == 0;
         let ended = member.deliveries.on_ended(outcome.offset, now);
-        member.is_failing = settlement != Settlement::Acked;
+        if settlement == Settlement::Acked {
+            member.streak = FailureStreak::default();
+        } else {
+            member.streak.on_failed(now);
+        }
         let queue = member.queue;
         let session = member.outlet.session.number;
         if ended == Ended::Timed || settlement == Settlement::Acked {
@@ -686,7 +724,7 @@ impl QueueHandler<'_> {
         else {
             return;
         };
-        if member.room(self.sessions) == 0 {
+        if member.room(self.sessions) == 0 || !member.may_take_next(queue, self.turn.now()) {
             state.full.insert((member.outlet.session.number, id));
             return;
         }
@@ -708,10 +746,11 @@ impl QueueHandler<'_> {
         let offset = delivery.offset;
         let now = self.turn.now();
         if !member.selects(&message) {
-            member.is_failing = true;
+            member.streak.on_failed(now);
             let settlement = Settlement::Failed(Failure::OUTSIDE_FILTER);
             return state.settle(queue_id, offset, settlement, now);
         }
+        let payload_bytes = message.payload().len();
         let message = MessageRef::from_shared(&message);
         let mut handler =
             handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery });
@@ -736,7 +775,12 @@ impl QueueHandler<'_> {
             DropReason::NotAuthorized => Settlement::Failed(Failure::NotAuthorized),
             DropReason::Offline | DropReason::QueueFull => Settlement::Returned,
         };
-        member.is_failing |= reason != DropReason::Expired;
+        if reason != DropReason::Expired {
+            member.streak.on_failed(now);
+        }
+        if reason == DropReason::TooLarge {
+            member.too_large_from = member.too_large_from.min(payload_bytes);
+        }
         state.settle(queue_id, offset, settlement, now);
     }
 
@@ -866,7 +910,7 @@ impl QueueHandler<'_> {
         }
         let timeout_ms = queue.policy.ack_timeout_ms;
         while let Some(offset) = member.deliveries.next_timed_out(timeout_ms, now) {
-            member.is_failing = true;
+            member.streak.on_timed_out(now);
             let settlement = Settlement::Failed(Failure::TimedOut);
             queue
                 .partitions
@@ -889,9 +933,18 @@ impl QueueHandler<'_> {
         if !member.is_subscribed {
             return;
         }
-        tally.succeeding += u32::from(!member.is_failing);
+        tally.succeeding += u32::from(!member.streak.is_failing());
+        tally.has_trusted |= !member.streak.is_suspect();
         let session = member.outlet.session;
-        let spare = member.room(self.sessions);
+        let mut spare = member.room(self.sessions);
+        let queue = self.queues.queues.get(&member.queue);
+        if queue.is_some_and(|queue| member.is_on_probation(queue)) {
+            if !member.is_probe_due(self.turn.now()) {
+                tally.is_active = true;
+                return;
+            }
+            spare = spare.min(1);
+        }
         if spare > 0 {
             tally.capacity += spare;
             self.queues.wake(session.number);
@@ -920,7 +973,9 @@ impl QueueHandler<'_> {
             .partitions
             .set_capacity(capacity, tally.succeeding, &mut state.consumers);
         state.dispatchable.insert((queue.served_at, id));
-        if tally.is_active || acks > 0 || !queue.buffer.is_empty() {
+        // The capacity was counted with the previous value.
+        let is_stale = mem::replace(&mut queue.has_trusted, tally.has_trusted) != tally.has_trusted;
+        if tally.is_active || is_stale || acks > 0 || !queue.buffer.is_empty() {
             state.active.insert(id);
         }
     }
