@@ -12,6 +12,7 @@ use quorate_admin::api::{
 };
 use quorate_admin::{AdminClient, PageRequest};
 use quorate_connectors::REPUBLISH_URL;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::reserved::QUEUE_PREFIX;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -179,6 +180,10 @@ impl Catalog<'_> {
             let hint = format!("run `quorate {kind} update --help` to see the settings");
             return Err(Failure::usage("no setting to change", hint));
         }
+        let mut former_topics = Vec::new();
+        if kind == ObjectType::Queue && settings.topics.is_some() {
+            former_topics = self.client.show_object(kind, name).await?.topics;
+        }
         let send =
             async |client: &AdminClient| client.update_object(kind, name, &settings, options).await;
         let mut info = consent.request(self.client, self.output, send).await?;
@@ -186,6 +191,7 @@ impl Catalog<'_> {
             info = self.await_handover(info).await?;
         }
         self.warn_if_failing(&info);
+        self.warn_of_removed_topics(&former_topics, &info);
         if settings.original_topics == Some(true) {
             self.output.warning(ORIGINAL_TOPICS);
         }
@@ -201,6 +207,26 @@ impl Catalog<'_> {
             ));
         }
         self.output.outcome(args.json, &info, &text)
+    }
+
+    /// A consumer's filter and rights are checked against only the queue's current topics.
+    fn warn_of_removed_topics(&self, former_topics: &[String], info: &ObjectInfo) {
+        let is_empty = info
+            .stats
+            .is_some_and(|stats| stats.messages == 0 && stats.dead_letters == 0);
+        let removed: Vec<&str> = former_topics
+            .iter()
+            .map(String::as_str)
+            .filter(|former| !info.topics.iter().any(|topic| covers(topic, former)))
+            .collect();
+        if is_empty || removed.is_empty() {
+            return;
+        }
+        self.output.warning(&format!(
+            "any jobs on {} remain in the queue, and become dead letters unless its consumers' \
+             filters and rights still cover those topics",
+            removed.join(", ")
+        ));
     }
 
     /// Waits for as long as the former partitions make progress. The cluster needs no help with that.
@@ -328,7 +354,20 @@ impl Catalog<'_> {
             return format!("{} subscribed", list.total);
         }
         let connected = list.subscribers.iter().filter(|info| info.connected);
-        format!("{} connected", connected.count())
+        let (denied, served): (Vec<_>, Vec<_>) =
+            connected.partition(|info| info.subscription.allowed == Some(false));
+        let mut text = format!("{} connected", served.len());
+        if !denied.is_empty() {
+            text.push_str(&format!(", and {} that the ACL rules deny", denied.len()));
+        }
+        text
+    }
+}
+
+fn covers(filter: &str, other: &str) -> bool {
+    match (TopicFilter::new(filter), TopicFilter::new(other)) {
+        (Ok(filter), Ok(other)) => filter.covers(&other),
+        _ => filter == other,
     }
 }
 
