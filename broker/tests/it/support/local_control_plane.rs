@@ -336,7 +336,7 @@ impl LocalControlPlane {
         let outcome = applied.outcomes.into_iter().next().unwrap();
         let mut replies = outcome.unwrap().replies;
         for reply in &mut replies {
-            if let Reply::SessionClaimed(grant) = reply
+            if let Reply::SessionClaimed(grant) | Reply::SessionResumed(grant, ..) = reply
                 && self.alters_grants.load(Ordering::SeqCst)
             {
                 grant.is_rolled_back = true;
