@@ -4,7 +4,8 @@
 
 use libfuzzer_sys::fuzz_target;
 use quorate_mqtt::codec::frame::{Frame, Split, split};
-use quorate_mqtt::codec::{decode, decode_connect, encode};
+use quorate_mqtt::codec::lenient::{decode_from_server, salvage_publish};
+use quorate_mqtt::codec::{decode, decode_connect, encode, parse_properties};
 use quorate_mqtt::packet::Packet;
 use quorate_mqtt::version::Version;
 
@@ -45,6 +46,11 @@ fuzz_target!(|input: &[u8]| {
         // Also try the frame as a connection's first packet, a CONNECT that states its own version.
         if let Ok(connect) = decode_connect(frame) {
             assert_round_trip(connect.version, &Packet::Connect(connect));
+        }
+        // A source stores what it salvages, and a retry publishes that.
+        let _ = decode_from_server(version, frame);
+        if let Some(publish) = salvage_publish(version, frame) {
+            assert!(parse_properties(&publish.properties, &mut Vec::new()).is_ok());
         }
         stream = &stream[len..];
     }
