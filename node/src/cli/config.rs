@@ -12,7 +12,7 @@ use super::args::{ConfigCommand, ExampleKind};
 use super::config_import;
 use super::global::GlobalArgs;
 use super::prompt::Consent;
-use crate::access_file;
+use crate::access_file::{self, AccessFile};
 use crate::config::{credential_overrides, load};
 use crate::declarations_file::DeclarationsFile;
 use crate::mqtt;
@@ -31,7 +31,9 @@ pub(super) fn run(
             let file = sources.config.as_deref();
             let mut overrides = file.map_or_else(Vec::new, |file| credential_overrides(file, None));
             overrides.extend_from_slice(&sources.set);
-            check(&load(file, &overrides, dir)?, output)?;
+            let loaded = load(file, &overrides, dir)?;
+            check_start(&loaded, output)?;
+            access_file::check_strictly(&loaded.config)?;
             output.line("configuration ok")
         }
         ConfigCommand::Show {
@@ -84,11 +86,11 @@ pub(super) fn run(
     }
 }
 
-/// Prints the warnings, and checks the files that the configuration names.
-pub(super) fn check(loaded: &LoadedConfig, output: &Output) -> Result<(), Failure> {
+/// Prints the warnings, and checks the named files as a starting node does.
+pub(super) fn check_start(loaded: &LoadedConfig, output: &Output) -> Result<(), Failure> {
     output.configuration_warnings(&loaded.warnings);
     mqtt::check_files(&loaded.config)?;
-    access_file::check_strictly(&loaded.config)?;
+    watched_file::check::<AccessFile>(&loaded.config)?;
     watched_file::check::<DeclarationsFile>(&loaded.config)?;
     crate::start::load_admin_tls(&loaded.config)?;
     Ok(())

@@ -506,9 +506,8 @@ impl<'a> Round<'a> {
         let surveys = self.survey(sizes, until, None).await?;
         let (shards, live_bytes) = self.fullest(|shard| surveys[shard].live_bytes);
         let holders = fair_share::merge(shards.iter().map(|shard| &surveys[usize::from(*shard)]));
-        let tenant_refusals = self.tenant_refusals(&surveys);
-        let mut alarms = self.alarms_for(&holders, live_bytes, &tenant_refusals);
-        alarms.extend(tenant_refusals);
+        let mut alarms = self.alarms_for(&holders, live_bytes);
+        alarms.extend(self.tenant_refusals(&surveys));
 
         let (unprotected, protected_bytes) = self.split(holders, live_bytes);
         let had_no_reserve = self.alarms.contains(&LogAlarm::NoReserve);
@@ -553,14 +552,14 @@ impl<'a> Round<'a> {
 
     /// The alarms that name the largest of `holders`, and that refuse the messages of the protected
     /// consumers among them.
-    fn alarms_for(
-        &self,
-        holders: &[HolderUsage],
-        live_bytes: u64,
-        tenant_refusals: &BTreeSet<LogAlarm>,
-    ) -> BTreeSet<LogAlarm> {
+    fn alarms_for(&self, holders: &[HolderUsage], live_bytes: u64) -> BTreeSet<LogAlarm> {
         let budget = self.limits.budget;
-        let was_refusing = self.alarms.difference(tenant_refusals).any(is_refusal);
+        // A refusal at a tenant's own limit must not lower the threshold for everyone else.
+        let tenant_budgets = self.tenant_budgets();
+        let was_refusing = self.alarms.iter().any(|alarm| match alarm {
+            LogAlarm::RefusedFilter(filter) => !tenant_budgets.contains_key(&filter.tenant()),
+            _ => false,
+        });
         let excess = budget.refusal().excess(live_bytes, was_refusing);
         let refused = self.protected_cuts(holders, live_bytes, excess);
         let mut alarms = self.refusals(&refused);

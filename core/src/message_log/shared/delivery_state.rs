@@ -64,6 +64,8 @@ pub(super) struct GroupDeliveryState {
     oversized: BTreeMap<Offset, Oversized>,
     /// Since when `oversized` has kept messages from a consumer with room, without any ack.
     stalled_since: Option<Instant>,
+    /// The cluster time of the latest report or refresh, by which probes are due.
+    latest_time: Timestamp,
     /// Acknowledged messages at or after `next`, which the scan must skip.
     acked: BTreeSet<Offset>,
     /// The group's stored cursor. Retention can move it past `next` and past messages in flight.
@@ -167,8 +169,10 @@ impl Registration {
         self.members == 0 && self.streak.is_suspect()
     }
 
-    const fn is_trusted(&self) -> bool {
-        !self.is_suspect() && (self.members > 0 || self.limit > 0)
+    /// Whether the suspect consumers may be throttled in favour of this one.
+    fn is_trusted(&self, consumers: &Consumers) -> bool {
+        let takes_jobs = self.max_messages > 0 && (self.members > 0 || self.limit > 0);
+        takes_jobs && !self.is_suspect() && self.is_current(consumers)
     }
 
     fn is_current(&self, consumers: &Consumers) -> bool {
@@ -223,6 +227,7 @@ impl GroupDeliveryState {
             in_flight: BTreeMap::new(),
             oversized: BTreeMap::new(),
             stalled_since: None,
+            latest_time: Timestamp::default(),
             acked: BTreeSet::new(),
             committed,
             progress,
@@ -354,15 +359,18 @@ impl GroupDeliveryState {
                 entry.streak = FailureStreak::default();
             }
         }
-        self.review_standings(now);
+        self.latest_time = now;
     }
 
-    fn review_standings(&mut self, now: Timestamp) {
-        let has_trusted = self.registrations.iter().any(Registration::is_trusted);
+    fn review_standings(&mut self, consumers: &Consumers) {
+        let entries = &self.registrations;
+        // Spares a healthy queue the lookups of its consumers.
+        let has_suspect = entries.iter().any(Registration::is_suspect);
+        let has_trusted = has_suspect && entries.iter().any(|entry| entry.is_trusted(consumers));
         for entry in &mut self.registrations {
             entry.standing = if !has_trusted || !entry.is_suspect() {
                 Standing::Good
-            } else if entry.streak.is_probe_due(now) {
+            } else if entry.streak.is_probe_due(self.latest_time) {
                 Standing::ProbeDue
             } else {
                 Standing::Resting
@@ -794,11 +802,15 @@ impl GroupDeliveryState {
                 } else {
                     Preference::GoodStanding
                 };
-                self.queue.entry(offset).or_insert(Ready {
+                let ready = self.queue.entry(offset).or_insert(Ready {
                     cost: delivery_cost_of_size(row.bytes),
                     is_redelivery: offset < self.inherited_end || row.last_failure.is_some(),
                     preference,
                 });
+                // A job that a busy consumer has returned must not become a probe.
+                if matches!(preference, Preference::GoodStanding) {
+                    ready.preference = preference;
+                }
             }
         }
     }
@@ -849,7 +861,7 @@ impl GroupDeliveryState {
             .retain(|offset| self.queue.contains_key(&offset));
         self.advance(self.committed);
         self.queue_if_ready(candidates);
-        self.review_standings(now);
+        self.latest_time = now;
     }
 
     /// Whether the group is within `1 / divisor` of its limits.
@@ -881,6 +893,7 @@ impl GroupDeliveryState {
     /// Assigns queued messages while any consumer has room. The oldest goes first, unless
     /// `due_order` or `turns` has another.
     pub(super) fn dispatch(&mut self, consumers: &mut Consumers) {
+        self.review_standings(consumers);
         while let Some(offset) = self.due_order.peek() {
             if let Some(&ready) = self.queue.get(&offset)
                 && !self.assign(offset, ready, consumers)

@@ -224,7 +224,7 @@ fn check_next_start(files: &Files, output: &Output) -> Result<(), Failure> {
     let file = Path::new(CONFIG);
     let overrides = credential_overrides(file, Some(root.path()));
     let loaded = load(Some(file), &overrides, Some(Path::new(SERVICE_DATA_DIR)))?;
-    super::config::check(&loaded, output)
+    super::config::check_start(&loaded, output)
 }
 
 async fn init(files: &mut Files, mut args: InitArgs, output: &Output) -> Result<(), Failure> {

@@ -149,7 +149,7 @@ struct Member {
     is_excused: bool,
     /// Since the latest ack.
     streak: FailureStreak,
-    /// The size of the smallest payload that has been too large for the client.
+    /// The size of the smallest message that has been too large for the client.
     too_large_from: usize,
     deliveries: Deliveries,
     waiting: Option<WaitingJob>,
@@ -198,7 +198,7 @@ impl Member {
     fn is_likely_to_fail(&self, next: &Buffered) -> bool {
         let is_retry = next.delivery.failed_attempts > 0;
         let may_hang = self.deliveries.overdue_count() > 0;
-        let is_too_large = next.message.payload().len() >= self.too_large_from;
+        let is_too_large = next.message.memory_size() >= self.too_large_from;
         (self.streak.is_failing() && (is_retry || may_hang))
             || is_too_large
             || !self.selects(&next.message)
@@ -750,7 +750,7 @@ impl QueueHandler<'_> {
             let settlement = Settlement::Failed(Failure::OUTSIDE_FILTER);
             return state.settle(queue_id, offset, settlement, now);
         }
-        let payload_bytes = message.payload().len();
+        let size = message.memory_size();
         let message = MessageRef::from_shared(&message);
         let mut handler =
             handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery });
@@ -779,7 +779,7 @@ impl QueueHandler<'_> {
             member.streak.on_failed(now);
         }
         if reason == DropReason::TooLarge {
-            member.too_large_from = member.too_large_from.min(payload_bytes);
+            member.too_large_from = member.too_large_from.min(size);
         }
         state.settle(queue_id, offset, settlement, now);
     }
