@@ -269,7 +269,9 @@ async fn invalid_or_oversized_publish_becomes_a_dead_letter_and_is_then_acknowle
     let mut source = opening.await.unwrap();
     let mut batch = Vec::new();
     while batch.len() < 13 {
+        // Does not wait while messages are unacknowledged.
         batch = source.receive().await.unwrap();
+        tokio::task::yield_now().await;
     }
 
     for (id, incoming) in (1..).zip(&batch[..12]) {
