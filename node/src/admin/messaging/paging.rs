@@ -275,7 +275,7 @@ mod tests {
     async fn search_waits_for_the_running_one_even_if_that_was_abandoned() {
         let cursor = to_cursor(&"x".repeat(2 * MAX_KEY_BYTES));
         let patience = Duration::from_millis(100);
-        let (finish, finished) = mpsc::channel::<String>();
+        let (finish, finished) = mpsc::sync_channel::<String>(1);
         let queue = SearchQueue::default();
         let permit = queue.acquire(TenantId::DEFAULT).await.unwrap();
         let first = find_key(permit, &cursor, move |_| finished.recv().ok());
