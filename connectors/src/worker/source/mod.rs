@@ -38,6 +38,8 @@ pub(super) struct SourceWorker<'a> {
     position: watch::Sender<String>,
     /// A connection has chosen where to start, and saving that has yet to succeed.
     has_unsaved_start: bool,
+    /// A rejected message could not be stored. No later one may overtake it if its cause is corrected.
+    is_blocked: bool,
     /// That of the current connection. The worker shows as failing while it lasts.
     partial_outage: Option<Unavailable>,
 }
@@ -72,6 +74,7 @@ impl<'a> SourceWorker<'a> {
             skips_rejected: settings.is_on(SKIP_REJECTED)?,
             position: watch::Sender::new(position),
             has_unsaved_start: false,
+            is_blocked: false,
             partial_outage: None,
         })
     }
@@ -232,6 +235,9 @@ impl<'a> SourceWorker<'a> {
                 }
                 Ok(Step::Rejected(reason)) if self.dead_letters.are_supported() => {
                     rejected.push((indexes[next], reason));
+                    if self.is_blocked {
+                        break;
+                    }
                     next += 1;
                     continue;
                 }
@@ -251,8 +257,9 @@ impl<'a> SourceWorker<'a> {
             }
             next += count;
         }
-        self.store_rejected(&rejected, unsettled).await?;
-        result
+        let stored = self.store_rejected(&rejected, unsettled).await;
+        self.is_blocked = stored.is_err();
+        stored.and(result)
     }
 
     /// `rejected` has keys of `unsettled`, each with its reason.

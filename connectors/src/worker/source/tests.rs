@@ -35,7 +35,7 @@ const TOPICS: &[&str] = &["a", "b", "c"];
 /// It rejects the topic `#`.
 #[derive(Default)]
 struct Node {
-    /// The responses to the first attempts to publish to `b`.
+    /// The responses to the first attempts to publish to `b` or `d`.
     refusals: Mutex<VecDeque<ReasonCode>>,
     is_full: bool,
     /// Whether each of the first requests finds room for its dead letters.
@@ -115,7 +115,7 @@ impl LocalBroker for Node {
         *self.submitted.lock() += messages.len();
         for (index, message) in messages.iter().enumerate() {
             let refusal = match message.topic {
-                "b" => self.refusals.lock().pop_front(),
+                "b" | "d" => self.refusals.lock().pop_front(),
                 "#" => Some(ReasonCode::TopicNameInvalid),
                 _ => None,
             };
@@ -242,6 +242,16 @@ async fn position_stays_before_a_rejected_message_until_it_is_stored_or_allowed(
         assert_eq!(host.published.lock().concat(), published);
         assert_eq!(*host.position.lock(), position);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_that_wait_in_a_full_source_keep_their_order_when_they_are_allowed() {
+    let topics = &["b", "d"];
+    // The right returns just after the second attempt of `b`.
+    let mut node = Node::refusing(ReasonCode::NotAuthorized, 3);
+    node.is_full = true;
+    let host = run_source(Server { topics, ..SERVER }, node, false).await;
+    assert_eq!(*host.published.lock(), ["b", "d"]);
 }
 
 #[tokio::test(start_paused = true)]
