@@ -277,3 +277,13 @@ test('a viewer can browse, but is offered no changes', async (tab) => {
     assert.deepEqual(await tab.main.locator('button:not(.sort)').allInnerTexts(), buttons);
   }
 });
+
+test('a retry says how many dead letters have no room', async (tab) => {
+  const large = () => publish('tight/large', 'x'.repeat(60_000));
+  await createFailedQueue('tight', 2, large);
+  await cluster.call('PATCH', 'queues/tight', { max_bytes: '100KB' });
+  await open(tab, 'queue?name=tight&view=dead-letters');
+  await tab.complete(tab.button('Retry all'), 'Retry');
+  await tab.sees('Retrying 2 dead letters; no room for 1 more', tab.page);
+  await tab.seesRow('Dead letters', 'tight/large');
+});
