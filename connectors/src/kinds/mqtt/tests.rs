@@ -331,3 +331,52 @@ async fn source_reports_a_silent_broker_and_keeps_its_connection() {
     assert!(source.receive().await.unwrap().is_empty());
     assert!(source.partial_outage().is_none());
 }
+
+#[tokio::test]
+async fn source_receives_a_slow_message_that_precedes_the_suback() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let spec = ConnectorSpec {
+        url: format!("mqtt://{}", listener.local_addr().unwrap()),
+        ..ConnectorSpec::default()
+    };
+    let context = Context::for_connection_test(Tenancy::of_default(), Sockets::new(1));
+    let topics = [TopicFilter::new("t").unwrap()];
+    let settings = Settings::new(&spec, &Options::default(), &topics, context).unwrap();
+    let accept = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        stream.set_nodelay(true).unwrap();
+        let connack = Packet::ConnAck(ConnAck::new(ReasonCode::Success));
+        let mut output = Vec::new();
+        encode(Version::V5, &connack, &mut output);
+        stream.write_all(&output).await.unwrap();
+        stream
+    };
+    let (source, mut stream) = tokio::join!(open_source(&settings, String::new()).unwrap(), accept);
+    let mut source = source.unwrap();
+
+    time::pause();
+    let packet = raw_publish(1, b"t", b"", &[0; 10_000]);
+    let send = async {
+        for chunk in packet.chunks(100) {
+            stream.write_all(chunk).await.unwrap();
+            time::sleep(Duration::from_secs(1)).await;
+        }
+    };
+    let receive = async {
+        // The worker's default timeout.
+        let started = time::timeout(Duration::from_secs(30), source.start()).await;
+        started.unwrap().unwrap();
+        source.receive().await.unwrap()
+    };
+    let ((), batch) = tokio::join!(send, receive);
+    assert!(matches!(&batch[..], [Incoming::Message(message)] if message.payload.len() == 10_000));
+
+    // The SUBACK is still due.
+    source.acknowledge(1);
+    let error = loop {
+        if let Err(error) = source.receive().await {
+            break error;
+        }
+    };
+    assert!(error.reason.contains("acknowledgement"), "{error:?}");
+}
