@@ -117,6 +117,9 @@ pub struct Connection {
     accepted: Option<PacketId>,
     /// Applies while `pending` is not empty, and restarts with every response.
     response_deadline: Instant,
+    /// When the timers were last checked, if a packet was partly received then. No response can
+    /// overtake that packet, so the time since then postpones `response_deadline`.
+    blocked_since: Option<Instant>,
     /// Received QoS 2 messages whose PUBREL is outstanding.
     unreleased: HashSet<PacketId>,
     keep_alive: Duration,
@@ -180,6 +183,7 @@ impl Connection {
             pending: HashMap::new(),
             accepted: None,
             response_deadline: Instant::now(),
+            blocked_since: None,
             unreleased: HashSet::new(),
             keep_alive: Duration::from_secs(connect.keep_alive_s.max(1).into()),
             next_ping: Instant::now() + CONNECT_TIMEOUT,
@@ -226,6 +230,11 @@ impl Connection {
     /// Also counts those of a packet that is still incomplete.
     pub const fn received_bytes(&self) -> u64 {
         self.received_bytes
+    }
+
+    /// Whether a packet has begun to arrive, and [`next`](Self::next) has not handled it yet.
+    pub fn is_receiving(&self) -> bool {
+        !self.input.is_empty() || self.oversized.is_some()
     }
 
     /// Whether all output is written, and all flows are complete.
@@ -434,7 +443,14 @@ impl Connection {
             self.is_silent = true;
             self.next_ping = now + self.keep_alive;
         }
-        if self.pending.is_empty() {
+        if let Some(since) = self.blocked_since {
+            let postponed = self.response_deadline + now.duration_since(since);
+            // The deadline may have restarted in between.
+            self.response_deadline = postponed.min(now + RESPONSE_TIMEOUT);
+        }
+        self.blocked_since = self.is_receiving().then_some(now);
+        // The keep-alive ends a connection that stalls within a packet.
+        if self.pending.is_empty() || self.blocked_since.is_some() {
             Ok(self.next_ping)
         } else if now < self.response_deadline {
             Ok(self.next_ping.min(self.response_deadline))

@@ -22,7 +22,7 @@ use super::{
 use crate::contract::{Attempt, Incoming, IncomingMessage, OpenedSource, Source, Unavailable};
 use crate::loop_guard::LoopGuard;
 use crate::message_id::{MessageId, ORIGIN, ORIGIN_SINCE_VERSION};
-use crate::settings::{InvalidSetting, Settings};
+use crate::settings::{InvalidSetting, Settings, TIMEOUT};
 use crate::sockets::SocketPermit;
 
 const MAX_SOURCE_BATCH_BYTES: usize = 1 << 20;
@@ -33,6 +33,9 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The least time between two attempts at a refused filter. An idle source waits for its next ping.
 const RESUBSCRIBE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long `start` waits for SUBACKs that are behind messages, unless the timeout is short.
+const MAX_START_WAIT: Duration = Duration::from_secs(5);
+const MIN_START_WAIT: Duration = Duration::from_millis(10);
 
 /// A filter that the broker has not accepted on this connection.
 struct Unconfirmed<'a> {
@@ -58,6 +61,8 @@ struct MqttSource<'a> {
     subscribed: Vec<String>,
     unconfirmed: Vec<Unconfirmed<'a>>,
     next_subscribe: Instant,
+    /// Well below the timeout that the worker applies to `start`.
+    start_wait: Duration,
     /// Set while the broker does not respond, or refuses a filter.
     outage: Option<Unavailable>,
     _permit: SocketPermit,
@@ -71,6 +76,7 @@ pub(super) fn open_source(settings: &Settings, position: String) -> OpenedSource
     }
     let bridge = Bridge::new(settings)?;
     let expiry_s = u32::try_from(settings.duration(SESSION_EXPIRY)?.as_secs()).unwrap_or(u32::MAX);
+    let start_wait = (settings.duration(TIMEOUT)? / 4).clamp(MIN_START_WAIT, MAX_START_WAIT);
     Ok(Box::pin(async move {
         let permit = settings.context.sockets.acquire()?;
         // A test under the configured client ID must not discard that client's session.
@@ -103,6 +109,7 @@ pub(super) fn open_source(settings: &Settings, position: String) -> OpenedSource
             subscribed,
             unconfirmed: Vec::new(),
             next_subscribe: Instant::now(),
+            start_wait,
             outage: None,
             _permit: permit,
         };
@@ -203,6 +210,23 @@ impl MqttSource<'_> {
             // The removed filters are gone. A refused one may remain from an earlier connection.
             let topics = &self.bridge.settings.topics;
             self.subscribed = topics.iter().map(ToString::to_string).collect();
+        }
+        Ok(())
+    }
+
+    /// Waits for the responses to `update_subscriptions`. A resumed session can send any amount of
+    /// messages ahead of them, in which case `receive` gets the remaining ones.
+    async fn wait_for_responses(&mut self) -> Result<(), Unavailable> {
+        let mut next_check = Instant::now() + self.start_wait;
+        while !self.connection()?.is_idle() && !self.is_batch_full() {
+            let polled = timeout_at(next_check, self.poll()).await;
+            if let Ok(result) = polled {
+                result?;
+            } else if !self.unacknowledged.is_empty() || self.connection()?.is_receiving() {
+                break;
+            } else {
+                next_check = Instant::now() + self.start_wait;
+            }
         }
         Ok(())
     }
@@ -336,10 +360,7 @@ impl Source for MqttSource<'_> {
     fn start(&mut self) -> Attempt<'_, ()> {
         Box::pin(async move {
             self.update_subscriptions()?;
-            // A resumed session can send messages ahead of the SUBACKs.
-            while !self.connection()?.is_idle() && !self.is_batch_full() {
-                self.poll().await?;
-            }
+            self.wait_for_responses().await?;
             let refusal = self.refusals().next().cloned();
             // Nothing is lost by reconnecting, and some brokers load rights only then.
             let refuses_all = self.refusals().count() == self.bridge.settings.topics.len();
