@@ -120,3 +120,23 @@ fn metrics_show_a_tenant_only_to_itself_and_the_operator() {
     assert_contains(&anonymous, "quorate_node_info");
     assert!(!anonymous.contains("acme") && !anonymous.contains("initech"));
 }
+
+#[test]
+fn commands_in_errors_stay_in_the_tenant_of_the_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), 1, 1);
+    let core = &cluster.cores[0];
+    core.cli("tenant create acme").expect_success();
+    let operator = admin_key(core, "default");
+    // The replicant forwards the request.
+    for node in [core, &cluster.replicants[0]] {
+        for (tenant, command) in [
+            ("acme", "`quorate --tenant acme queue list`"),
+            ("default", "`quorate queue list`"),
+        ] {
+            let endpoint = format!("DELETE /queues/unknown?tenant={tenant}");
+            let response = call(node, Some(operator.key.expose()), &endpoint, &Value::Null);
+            assert_contains(response.body["hint"].as_str().unwrap(), command);
+        }
+    }
+}
