@@ -21,6 +21,7 @@ import {
   watchListeners,
 } from '../lib/listeners.js';
 import { live } from '../lib/resource.js';
+import { currentTenant } from '../lib/session.js';
 import { column, countColumn, table } from '../lib/table.js';
 
 /** @import { Fact } from '../lib/components.js' */
@@ -230,7 +231,7 @@ function authenticatorCard(name, data) {
       content,
     );
   if (!isConfigured(name, data))
-    return show(status('Off', 'neutral'), h('p.explanation', prose(setup)));
+    return show(status('Off', 'neutral'), h('p.explanation', prose(inCurrentTenant(setup))));
 
   const listeners = enabledListeners(data).filter(({ steps }) => steps.includes(name));
   if (listeners.length === 0) {
@@ -248,4 +249,15 @@ function authenticatorCard(name, data) {
       ...values,
     ]),
   );
+}
+
+/**
+ * Makes a `quorate user` command act on the same tenant as the Users page.
+ * @param {string} text
+ */
+function inCurrentTenant(text) {
+  const tenant = currentTenant();
+  // The address can name anything, and the command is copied into a shell.
+  if (!tenant || !/^[\w.-]+$/.test(tenant)) return text;
+  return text.replace('`quorate user ', `\`quorate --tenant ${tenant} user `);
 }

@@ -32,6 +32,7 @@ use super::local_node::{LocalNode, OPERATION_TIMEOUT};
 use super::members::Query;
 use super::scope::{Scope, plain_message};
 use super::tunnel::TunnelClient;
+use crate::terminal::with_tenant_flag;
 
 const OPERATION_PATH: &str = "/api/v1/node/operation";
 
@@ -167,10 +168,14 @@ impl Backend for Gateway {
         Ok(())
     }
 
-    fn present(&self, problem: Problem) -> Problem {
+    fn present(&self, problem: Problem, tenant: Option<&str>) -> Problem {
+        let reword = |text: &str| match tenant {
+            None | Some(TenantParam::DEFAULT) => plain_message(text),
+            Some(tenant) => with_tenant_flag(&plain_message(text), tenant),
+        };
         Problem {
-            error: plain_message(&problem.error),
-            hint: problem.hint.as_deref().map(plain_message),
+            error: reword(&problem.error),
+            hint: problem.hint.as_deref().map(reword),
             ..problem
         }
     }

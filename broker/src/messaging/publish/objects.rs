@@ -522,13 +522,21 @@ impl PublishHandler<'_> {
         let held_back = &self.shared.metrics.delayed_held_back;
         let total = held_back.fetch_add(1, Ordering::Relaxed) + 1;
         if self.shared.denial_notice.should_log(self.turn.now()) {
+            let tenant = TenantId::of(due.topic.as_bytes());
+            let mut flag = String::new();
+            if !tenant.is_default() {
+                self.shared.control.view(&mut |view| {
+                    let name = view.policy().tenants().name_of(tenant);
+                    flag = format!(" --tenant {}", name.unwrap_or("NAME"));
+                });
+            }
             tracing::warn!(
                 user = record.author.principal,
                 client = record.author.client_id,
                 topic = ?due.topic,
                 %reason,
                 total,
-                "holding back a delayed message; see `quorate delayed list`"
+                "holding back a delayed message; see `quorate{flag} delayed list`"
             );
         }
     }

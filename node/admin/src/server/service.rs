@@ -98,8 +98,8 @@ pub trait Backend: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Rewords every error before it is sent.
-    fn present(&self, problem: Problem) -> Problem {
+    /// Rewords every error before it is sent. `tenant` is the one that the request's query names.
+    fn present(&self, problem: Problem, _tenant: Option<&str>) -> Problem {
         problem
     }
 
@@ -174,10 +174,12 @@ impl AdminService {
 
     pub async fn respond(&self, peer: Peer, request: Request) -> Response {
         let has_key = request.headers().contains_key(AUTHORIZATION);
+        let tenant = tenancy::named_tenant(request.uri()).ok().flatten();
         let result = self.dispatch(peer, request).await;
         let mut response = result.unwrap_or_else(IntoResponse::into_response);
         if let Some(problem) = response.extensions_mut().remove::<Problem>() {
-            let presented = Json(self.backend.present(problem)).into_response();
+            let problem = self.backend.present(problem, tenant.as_deref());
+            let presented = Json(problem).into_response();
             *response.body_mut() = presented.into_body();
             response.headers_mut().remove(CONTENT_LENGTH);
         }

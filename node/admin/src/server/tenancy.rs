@@ -105,7 +105,7 @@ impl Tenancy {
     }
 }
 
-fn named_tenant(uri: &Uri) -> Result<Option<String>, Problem> {
+pub(super) fn named_tenant(uri: &Uri) -> Result<Option<String>, Problem> {
     let pairs = uri.query().unwrap_or_default().split('&');
     let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     let own = pairs.filter(|(name, _)| *name == PARAMETER);
