@@ -101,6 +101,26 @@ fn transfer_asks_if_the_session_loses_its_protection() {
 }
 
 #[test]
+fn new_tenant_asks_if_it_takes_over_a_protecting_pattern() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = vec![
+        String::from("sessions.refuse_when_full=client:plant:1,group:shop:*"),
+        String::from("sessions.max_backlog_messages=2"),
+    ];
+    let node = Node::start_serving(dir.path(), "solo", settings);
+    offline_session(node.mqtt_address(), "plant:1");
+    publish_numbers(node.mqtt_address(), "plant:1", 0..5);
+
+    assert_asks(&node, "tenant create plant", "client:plant:1");
+    assert_asks(&node, "tenant create plant", "3 messages");
+    // The group does not exist yet.
+    assert_asks(&node, "tenant create shop", "group:shop:*");
+    node.cli("tenant create shop --yes").expect_success();
+    node.cli("tenant create plan").expect_success();
+    assert_asks(&node, "session drop plant:1", "discards 5 messages");
+}
+
+#[test]
 fn join_says_how_many_messages_it_would_wipe() {
     let dir = tempfile::tempdir().unwrap();
     let target = Node::start_standalone(dir.path(), "core1");
