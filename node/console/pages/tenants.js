@@ -128,8 +128,12 @@ function createTenant() {
       settingFields({}, []),
     ],
     action: 'Create',
-    /** @param {FormValues} values */
-    submit: (values) => api.post('tenants', toRequest(changedValues(values, {}))),
+    /**
+     * @param {FormValues} values
+     * @param {boolean} force
+     */
+    submit: (values, force) =>
+      api.post('tenants', toRequest(changedValues(values, {})), { query: { force } }),
     done: 'Tenant created',
   });
 }

@@ -4,7 +4,7 @@
 //! sessions and the message log, and `objects::loss` for objects. The count precedes the commit, so
 //! it misses what is published in between. See `docs/design/operations.md`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_admin::api::{Code, Discards, Problem};
@@ -242,6 +242,44 @@ pub(super) async fn of_transfer(
              discard about {messages}"
         )
     }))
+}
+
+/// What creating the tenant `name` would cost the default tenant's consumers, whose client IDs and
+/// groups in `sessions.refuse_when_full` then mean that tenant's. A `user:` entry is not affected,
+/// because its login moves with it.
+pub(super) async fn of_new_tenant(node: &LocalNode, name: &str) -> Result<Loss, Problem> {
+    if node.view(|view| view.policy().tenants().id_of(name).is_some())? {
+        return Ok(Loss::default());
+    }
+    let prefixes = [format!("client:{name}:"), format!("group:{name}:")];
+    let is_shadowed = |entry: &str| {
+        prefixes
+            .iter()
+            .any(|prefix| entry.starts_with(prefix.as_str()))
+    };
+    let mut limits = node.live_config.get().config.sessions.clone();
+    // Those in force can include entries that this core does not have.
+    let recorded = node.view(|view| view.log_limits().sessions.clone())?;
+    let mut entries = BTreeSet::new();
+    entries.extend(recorded.into_iter().flat_map(|recorded| recorded.protected));
+    entries.extend(limits.refuse_when_full.iter().map(ToString::to_string));
+    let shadowed: Vec<String> = entries
+        .into_iter()
+        .filter(|entry| is_shadowed(entry.as_str()))
+        .collect();
+    if shadowed.is_empty() {
+        return Ok(Loss::default());
+    }
+    let mut loss = Loss::of_service(format!(
+        "in `sessions.refuse_when_full`, {} will protect the new tenant's consumers, and no longer \
+         the default tenant's",
+        shadowed.join(", ")
+    ));
+    limits
+        .refuse_when_full
+        .retain(|pattern| !is_shadowed(&pattern.to_string()));
+    loss.include(of_limits(node, &limits).await?);
+    Ok(loss)
 }
 
 /// The figures that determine how much room a tenant's backlogs have.

@@ -42,6 +42,7 @@ pub(super) fn router() -> Router {
     post,
     path = "/api/v1/tenants",
     tag = "tenants",
+    params(DiscardOptions),
     request_body = TenantRequest,
     responses((status = CREATED, body = TenantInfo), Problem)
 )]
@@ -57,6 +58,7 @@ async fn create_tenant(
     }
     let settings = updated(TenantSettings::default(), &request)?;
     require_finalized(&node, "tenants cannot be created").await?;
+    discard::check(&caller, discard::of_new_tenant(&node, name)).await?;
     let target = audit_target(name, &TenantSettings::default(), &settings);
     let edit = TenantEdit::Create {
         name: valid_name,

@@ -23,6 +23,8 @@ pub(super) enum TenantCommand {
         target: Target,
         #[command(flatten)]
         settings: SettingsArgs,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// List tenants with their usage
     List(PageArgs),
@@ -146,10 +148,18 @@ pub(super) async fn run(
         ..TenantRequest::default()
     };
     match command {
-        TenantCommand::Create { target, settings } => {
+        TenantCommand::Create {
+            target,
+            settings,
+            consent,
+        } => {
             let mut request = settings.request()?;
             request.name = Some(target.name);
-            let created = with_spinner(APPLYING, client.create_tenant(&request), output).await?;
+            let send = async |client: &AdminClient| {
+                let change = client.create_tenant(&request);
+                with_spinner(APPLYING, change, output).await
+            };
+            let created = consent.request(&client, output, send).await?;
             let text = format!("created tenant {}", created.name);
             output.outcome(target.json, &created, &text)
         }

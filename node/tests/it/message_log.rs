@@ -124,7 +124,7 @@ fn assert_refused_at_tenant_quota(pattern: &str, filter: &str, subscribers: &[&s
     let directory = tempfile::tempdir().unwrap();
     let settings = vec![format!("sessions.refuse_when_full={pattern}")];
     let node = Node::start_serving(directory.path(), "one", settings);
-    node.cli("tenant create acme --max-stored-bytes 1MB")
+    node.cli("tenant create acme --max-stored-bytes 1MB --yes")
         .expect_success();
     let add_and_connect = |name: &str| {
         let mut command = quorate(&["user", "add", name, "--password-stdin", "--tenant", "acme"]);
