@@ -1,5 +1,5 @@
-//! Tests the file permissions of a node's data directory, and that an unwritable log does not stop
-//! the node.
+//! Tests the file permissions of a node's data directory, its loss, and that an unwritable log does
+//! not stop the node.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -94,4 +94,34 @@ fn unwritable_log_does_not_stop_the_node() {
     node.log_path = "/dev/full".into();
     node.start_as_member();
     assert!(node.terminate().success());
+}
+
+#[test]
+fn core_that_was_set_up_forms_no_cluster_after_losing_its_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = dir.path().join("quorate.toml");
+    fs::write(&config, "").unwrap();
+    let mut node = Node::new(dir.path(), "core1");
+    node.config_file = Some(config);
+    node.start_as_member();
+    // As `quorate setup` does when it has completed.
+    fs::write(dir.path().join("cluster-id"), "1\n").unwrap();
+    node.kill();
+    node.start_as_member();
+
+    node.kill();
+    fs::remove_dir_all(&node.dir).unwrap();
+    // The second start finds what the first has written.
+    for _ in 0..2 {
+        node.start();
+        node.wait_for_http("/readyz?verbose", &["not ready", "has lost its data"]);
+        node.kill();
+    }
+
+    node.start();
+    node.wait_for_detail(&["has lost its data"]);
+    let other = Node::start_standalone(dir.path(), "core2");
+    let token = other.create_core_token();
+    node.join(&other.core_address(), &token).expect_success();
+    assert_eq!(node.member_count(), Ok(2));
 }

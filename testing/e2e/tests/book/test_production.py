@@ -260,9 +260,13 @@ def test_lost_data_is_restored_and_not_replaced_by_an_empty_cluster(open_site):
     lose_data = f"systemctl kill --signal KILL quorate; systemctl stop quorate; rm -r {DATA}"
     first.run(lose_data)
     assert_refused(first, init, "has lost its data", PASSWORD)
-    # As after a reboot, the node forms an empty cluster.
+    # As after a reboot.
     first.run("systemctl start quorate")
-    wait_until("the node is ready", lambda: first.try_run("quorate node health").returncode == 0)
+    wait_until(
+        "the node reports its loss",
+        lambda: "has lost its data" in first.try_run("journalctl --unit quorate").stdout,
+    )
+    assert first.try_run("quorate node health").returncode != 0
     assert_refused(first, init, "has lost its data", PASSWORD)
     assert_refused(first, "invite --core b@10.0.0.2", "has lost its data")
 
