@@ -12,6 +12,13 @@ use crate::terminal::Failure;
 pub(crate) const CREDENTIALS: &str = "/run/credentials/quorate.service";
 /// Where systemd takes them from, under the same names.
 const CREDENTIAL_SOURCES: &str = "/etc/quorate";
+/// `quorate setup` writes this file next to the configuration once the node is in a cluster.
+const CLUSTER_RECORD: &str = "cluster-id";
+
+/// Whether the node with this configuration has been in a cluster, whatever its data directory says.
+pub(crate) fn has_cluster_record(config_file: &Path) -> bool {
+    config_file.with_file_name(CLUSTER_RECORD).exists()
+}
 
 /// Loads and validates the configuration. `overrides` are the `--set KEY=VALUE` flags. `dir` is the
 /// `--dir` flag, a shorthand for `--set node.data_dir=..`. If both are given, `--dir` wins.

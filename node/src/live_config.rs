@@ -4,6 +4,7 @@
 //! The methods that check or make a change block: they read files and bind sockets.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,6 +104,10 @@ impl LiveConfig {
 
     pub(crate) fn get(&self) -> Arc<LoadedConfig> {
         Arc::clone(&self.status.lock().effective)
+    }
+
+    pub(crate) fn file(&self) -> Option<PathBuf> {
+        self.sources.lock().file.clone()
     }
 
     pub(crate) fn storage(&self) -> Arc<RwLock<StorageLimits>> {

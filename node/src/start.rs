@@ -15,7 +15,7 @@ use quorate_admin::{AdminSocket, ServerTls, serve_tcp, serve_unix};
 use quorate_broker::{Peers, ServingLease};
 use quorate_conf::{Config, Isolation};
 use quorate_core::{BootstrapDiscovery, CoreConfig, SystemClock};
-use quorate_core::{BootstrapMode, CoreNode, NodeError, NodeSettings, Platform};
+use quorate_core::{BootstrapMode, CoreNode, NodeError, NodeSettings, Phase, Platform};
 use quorate_model::cluster::member::Roles;
 use quorate_model::object::NO_KAFKA_SUFFIX;
 use quorate_replicant::{Replicant, ReplicantSettings};
@@ -330,8 +330,12 @@ async fn start_role(
     }
     let observer = Arc::new(BrokerObserver::new(components.peers.clone()));
     let settings = core_settings(config, components);
+    let forms_no_cluster = matches!(settings.bootstrap_mode, BootstrapMode::Manual);
     let node = CoreNode::start(settings, platform, Arc::new(SystemClock), observer).await;
     let node = node.map_err(|error| problems::from_node_error(&error))?;
+    if forms_no_cluster && node.phase() == Phase::Idle {
+        tracing::error!("{}", problems::LOST_DATA);
+    }
     Ok(ClusterHandle::Core(node))
 }
 
@@ -384,6 +388,8 @@ fn problems_source(metrics: BrokerMetricsHandle) -> Arc<dyn Fn() -> Vec<String> 
 fn core_settings(config: &Config, components: Components) -> NodeSettings {
     let Components { metrics, peers, .. } = components;
     let storage = components.live_config.storage();
+    let config_file = components.live_config.file();
+    let was_in_cluster = config_file.is_some_and(|file| config::has_cluster_record(&file));
     let cluster = config.cluster.clone();
     NodeSettings {
         name: config.node.name.clone(),
@@ -397,6 +403,8 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         memory_limit: memory::for_quotas(config.node.max_memory),
         bootstrap_mode: match components.discovery {
             Some(discovery) => BootstrapMode::Discovery(discovery),
+            // An empty cluster would be ready, and refuse the clients of the real one.
+            None if was_in_cluster => BootstrapMode::Manual,
             // Without discovery, a core that is not in a cluster forms one of its own.
             None => BootstrapMode::SingleNode,
         },

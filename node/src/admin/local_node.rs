@@ -12,7 +12,7 @@ use quorate_admin::api::{AdminRole, Code, Problem};
 use quorate_broker::{BrokerAdmin, Committed};
 use quorate_conf::Config;
 use quorate_connectors::{Status, Workers};
-use quorate_core::{CoreNode, QueryError};
+use quorate_core::{CoreNode, Phase, QueryError};
 use quorate_model::admin::{AdminCommand, AuditRecord, PUBLISH_ACTION};
 use quorate_model::ids::{NodeId, Revision, Timestamp};
 use quorate_model::object::Object;
@@ -196,6 +196,12 @@ impl LocalNode {
     pub(super) fn join_blocker(&self) -> Option<String> {
         let discovery_problem = self.discovery.as_deref().and_then(Discovery::problem);
         match &self.cluster {
+            // Any other core without discovery has formed a cluster when it started.
+            ClusterHandle::Core(core)
+                if self.discovery.is_none() && core.phase() == Phase::Idle =>
+            {
+                Some(super::problems::LOST_DATA.to_owned())
+            }
             ClusterHandle::Core(core) => {
                 match (core.bootstrap_status().waiting_for, discovery_problem) {
                     (Some(waiting_for), Some(problem)) => Some(format!("{waiting_for}; {problem}")),

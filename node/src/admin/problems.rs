@@ -37,6 +37,9 @@ const PROMISED_HINT: &str = "start that node so that it forms the cluster; if it
     lost, stop this node, delete its data directory (it holds no data yet) and start it again";
 const REACHABLE_HINT: &str =
     "check that a core is running there and that its transport port (UDP) is reachable";
+/// Why a core without discovery is in no cluster.
+pub(crate) const LOST_DATA: &str = "this host has been in a cluster, and has lost its data; run \
+    `quorate setup invite` for it on another core, or restore a backup";
 const STATUS_HINT: &str = "check which nodes are up: quorate cluster status";
 pub(crate) const LEAVE_HINT: &str = "leave that cluster first: quorate node leave";
 pub(crate) const WIPE_HINT: &str = "add --wipe to discard this node's data";

@@ -184,7 +184,7 @@ fn describe_this_node(status: &ClusterStatus) -> Option<String> {
         Phase::Member => Some(format!("{name}{detail}\n")),
         Phase::Joining => Some(format!("{name} is joining a cluster{detail}\n")),
         Phase::Leaving => Some(format!("{name} is leaving this cluster{detail}\n")),
-        // An idle node has a detail only while it is searching for a cluster (discovery).
+        // An idle node has a detail while it searches for a cluster, or if it has lost its data.
         Phase::Idle if !detail.is_empty() => Some(format!(
             "{name} is not in a cluster{detail}\n  \
              quorate cluster discovery status   show discovery progress\n"

@@ -22,6 +22,7 @@ pub(super) const OLD_SERVER_KEY: &str = "/etc/quorate/server.key.old";
 pub(super) const TLS_NAMES: &str = "/etc/quorate/tls-names";
 pub(super) const REPLICANT_SECRET: &str = "/etc/quorate/replicant-secret";
 /// The cluster in which `setup` last completed. It outlives the data, and so reveals its loss.
+/// The node looks for it too, in `has_cluster_record`.
 pub(super) const CLUSTER_ID: &str = "/etc/quorate/cluster-id";
 pub(super) const INVITATIONS: &str = "/etc/quorate/invitations";
 pub(super) const DROP_IN: &str = "/etc/systemd/system/quorate.service.d/setup.conf";

@@ -28,8 +28,8 @@ use serde::Serialize;
 
 use self::certificates::{ServerCertificate, parse_tls_name};
 use self::files::{
-    CA_CERT, CA_KEY, CONFIG, Files, INVITATIONS, REPLICANT_SECRET, Readers, SERVER_CERT,
-    SERVER_KEY, TLS_NAMES,
+    CA_CERT, CA_KEY, CLUSTER_ID, CONFIG, Files, INVITATIONS, REPLICANT_SECRET, Readers,
+    SERVER_CERT, SERVER_KEY, TLS_NAMES,
 };
 use self::host::{Host, MQTT_PORT, NodeSettings};
 use self::invitation::{Admission, INVITE_HINT, Invitation, read_input};
@@ -263,8 +263,15 @@ async fn init(files: &mut Files, mut args: InitArgs, output: &Output) -> Result<
 
     files.write()?;
     service::start()?;
-    service::wait_until_ready(output).await?;
     let client = service::client();
+    let responds = async || client.status().await.map_err(|error| error.to_string());
+    let started = service::wait_for(responds, output).await?;
+    if started.this_node.phase == Phase::Idle {
+        plan::check_no_lost_cluster(files, None)?;
+        // The operator has deleted the record since the node started.
+        service::restart()?;
+    }
+    service::wait_until_ready(output).await?;
     let mut operators = client.list_operators().await?;
     let status = client.status().await?;
     if operators.is_empty() {
@@ -331,6 +338,9 @@ async fn invite(
     guests.check_distinct(&name)?;
     let client = service::client();
     let status = client.status().await?;
+    if status.this_node.phase == Phase::Idle {
+        plan::check_no_lost_cluster(files, None)?;
+    }
     if status.nodes.len() == 1 && client.list_operators().await?.is_empty() {
         plan::check_no_lost_cluster(files, status.cluster_id.as_deref())?;
     }
@@ -364,9 +374,11 @@ async fn join(
     service::start()?;
     if let Admission::Core { token, .. } = invitation.admission {
         // Until it joins, the node is a cluster of its own. That has no users, so no client gets in.
+        // One that has lost its data stays without a cluster.
+        let was_in_cluster = files.has(CLUSTER_ID)?;
         let client = service::client();
         let has_started = async || match client.status().await {
-            Ok(status) if status.this_node.phase != Phase::Idle => Ok(status),
+            Ok(status) if was_in_cluster || status.this_node.phase != Phase::Idle => Ok(status),
             Ok(status) => Err(status.this_node.detail.unwrap_or_default()),
             Err(error) => Err(error.to_string()),
         };
