@@ -12,6 +12,7 @@ use crate::support::client::{connect_v5, message};
 use crate::support::command::{CommandOutput, run, words};
 use crate::support::mqtt::resume;
 use crate::support::node::Node;
+use crate::support::scripted_node::ScriptedNode;
 use crate::support::wait::{wait_for_text, wait_for_value};
 
 #[track_caller]
@@ -227,6 +228,19 @@ fn delayed_cancel_during_a_burst_accounts_for_every_message() {
     assert_eq!(query(&node, "delayed list")["total"], 0);
     let published = offsets(&node, "seen").len() as u64;
     assert_eq!(cancelled, COUNT - published);
+}
+
+#[test]
+fn cancelling_all_delayed_messages_continues_to_the_end() {
+    let node = ScriptedNode::start();
+    let parts = [
+        json!({"count": 5, "next": "7-9"}),
+        json!({"count": 2, "next": null}),
+    ];
+    node.respond_in_turn("DELETE /delayed", parts);
+    let output = node.cli("delayed cancel --all --yes");
+    assert_eq!(output.expect_success(), "cancelled 7 delayed messages\n");
+    assert_contains(node.requests().last().unwrap(), "from=7-9");
 }
 
 fn read_a_stream(node: &Node) {

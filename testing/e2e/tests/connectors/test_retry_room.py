@@ -1,10 +1,14 @@
 """A retry of dead letters must not cost a waiting message, or get a publisher refused."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from quorate_e2e.cluster import local_cluster
 from quorate_e2e.connectors import CommandFailed
+from quorate_e2e.rig import Rig
+from quorate_e2e.tenants import API, Api
 
 
 def padded(label, count):
@@ -66,3 +70,22 @@ def test_retry_stops_when_no_room_appears_and_continues_while_it_does(rig, webho
     assert sink.run("dead-letters", retry=True)["count"] == result["remaining"]
     sink.wait_drained()
     assert accepted(webhook) == set(letters)
+
+
+def test_retries_through_different_cores_do_not_take_the_same_room(binary, cleanup, webhook):
+    cluster = cleanup.enter_context(local_cluster(binary, 3, 0, cores_serve_mqtt=True))
+    cluster.start()
+    rig = Rig(cluster.nodes[0], cleanup)
+    sink = sink_with_dead_letters(rig, webhook, [label.ljust(30_000) for label in "abc"])
+    rig.publish("waiting".ljust(15_000))
+    key = rig.node.query("api-key", "create", "--role=admin")["key"]
+
+    def retry(node, letter):
+        path = f"{API}/sinks/{sink.name}/dead-letters/{letter['id']}/retry"
+        return Api(node, key).send("POST", path, body={}).status
+
+    letters = sink.run("dead-letters")["messages"]
+    with ThreadPoolExecutor(len(letters)) as pool:
+        statuses = sorted(pool.map(retry, cluster.nodes, letters))
+    assert statuses == [200, 409, 409]
+    assert sink.lag() == 2
