@@ -123,7 +123,7 @@ function cancelAll(total) {
     title: 'Cancel all delayed messages',
     text: `Discard all delayed messages (currently ${count(total)})? Those that are just being published are spared.`,
     action: 'Discard',
-    submit: () => api.delete('delayed', { force: true }),
-    done: (result) => toast(`Cancelled ${plural(result.count, 'delayed message')}`),
+    submit: () => untilComplete((from) => api.delete('delayed', { from, force: true })),
+    done: (cancelled) => toast(`Cancelled ${plural(cancelled, 'delayed message')}`),
   });
 }

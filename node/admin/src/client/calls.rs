@@ -901,12 +901,14 @@ impl AdminClient {
         self.delete(&with_bulk_query(path, query)).await
     }
 
-    /// Cancels the delayed message `id`, or else all.
-    pub async fn cancel_delayed(&self, id: Option<u64>) -> Result<MessageCount, ClientError> {
-        match id {
-            Some(id) => self.delete(&format!("/api/v1/delayed/{id}")).await,
-            None => self.delete("/api/v1/delayed").await,
-        }
+    /// `query` may have only `from`.
+    pub async fn cancel_all_delayed(&self, query: &BulkQuery) -> Result<BulkResult, ClientError> {
+        let path = String::from("/api/v1/delayed");
+        self.delete(&with_bulk_query(path, query)).await
+    }
+
+    pub async fn cancel_delayed(&self, id: u64) -> Result<MessageCount, ClientError> {
+        self.delete(&format!("/api/v1/delayed/{id}")).await
     }
 
     pub async fn export_declarations(&self) -> Result<Declarations, ClientError> {

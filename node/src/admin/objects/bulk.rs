@@ -168,7 +168,7 @@ async fn retry_within_room(
 
 /// Which of a tenant's delayed messages to cancel.
 pub(super) enum Cancellation {
-    All,
+    All { from: Option<String> },
     Matching(BulkQuery),
     Message(PartitionOffset),
 }
@@ -197,9 +197,9 @@ pub(super) async fn cancel_delayed(
             ),
             description: format!("message {id}"),
         },
-        Cancellation::All => Selected {
+        Cancellation::All { from } => Selected {
             filter: MessageFilter::default(),
-            range: None,
+            range: from.as_deref().map(parse_range).transpose()?,
             description: String::from("all"),
         },
     };

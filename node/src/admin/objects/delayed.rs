@@ -116,24 +116,35 @@ pub(in crate::admin) async fn purge_tenant(
 /// Cancel all delayed messages that have not been published.
 #[utoipa::path(
     delete, path = "/api/v1/delayed", tag = "streams and queues",
-    params(DiscardOptions, TenantParam),
-    responses((status = OK, body = MessageCount), Problem)
+    params(
+        ("from" = Option<String>, Query, description = "The previous response's `next`"),
+        DiscardOptions,
+        TenantParam,
+    ),
+    responses((status = OK, body = BulkResult), Problem)
 )]
 async fn cancel_all_delayed(
     State(node): HandlerState,
     caller: Caller,
     scope: Scope,
-    QueryParams(selector): QueryParams<MessageSelector>,
-) -> Result<Json<MessageCount>, Problem> {
-    if !selector.is_empty() {
+    QueryParams(query): QueryParams<BulkQuery>,
+) -> Result<Json<BulkResult>, Problem> {
+    if query.user.is_some() || query.client.is_some() || query.reason.is_some() {
         return Err(Problem::usage("this request cancels all delayed messages")
             .with_hint("to select some, use the path `delayed/matching`"));
     }
     let is_shared = current_policy(&node).await?.tenants().are_in_use();
     let cancelled = if is_shared || can_search(&node)? {
-        cancel_to_end(&node, &caller, scope.tenant, Cancellation::All).await?
+        let cancellation = Cancellation::All { from: query.from };
+        bulk::cancel_delayed(&node, &caller, scope.tenant, cancellation).await?
     } else {
-        cancel_not_due(&node, &caller, scope.tenant, None).await?
+        let cancelled = cancel_not_due(&node, &caller, scope.tenant, None).await?;
+        BulkResult {
+            count: cancelled.count,
+            next: None,
+            remaining: None,
+            expired: None,
+        }
     };
     Ok(Json(cancelled))
 }
@@ -142,7 +153,7 @@ fn can_search(node: &LocalNode) -> Result<bool, Problem> {
     node.view(|view| view.cluster_version() >= messages::SEARCH_VERSION)
 }
 
-/// For the paths whose response cannot say where to continue.
+/// For a path whose response cannot say where to continue.
 async fn cancel_to_end(
     node: &LocalNode,
     caller: &Caller,

@@ -107,7 +107,7 @@ pub(in crate::cli) async fn run(
             user,
             client: client_id,
         } => {
-            let cancelled = if all || id.is_some() {
+            let cancelled = if let Some(id) = id {
                 let send = async |client: &AdminClient| client.cancel_delayed(id).await;
                 consent.request(&client, output, send).await?
             } else {
@@ -118,7 +118,11 @@ pub(in crate::cli) async fn run(
                         reason: None,
                         from,
                     };
-                    client.cancel_matching_delayed(&query).await
+                    if all {
+                        client.cancel_all_delayed(&query).await
+                    } else {
+                        client.cancel_matching_delayed(&query).await
+                    }
                 };
                 repeat_to_end(&client, output, consent, send).await?
             };
