@@ -9,6 +9,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -122,6 +123,8 @@ pub(super) enum Query {
     CountLost(DiscardLostRequest),
     /// Privileged, to a core: `LeaderResponse`
     DiscardLost(DiscardLostRequest),
+    /// Privileged, to the leader: `BulkResult`
+    RetryDeadLetters(Box<RetryRequest>),
     /// `DrainStatus`
     DrainStatus,
     /// Privileged: `DrainStatus`
@@ -214,6 +217,7 @@ impl Query {
                 | Self::StartScrub
                 | Self::CountLost(_)
                 | Self::DiscardLost(_)
+                | Self::RetryDeadLetters(_)
                 | Self::Kick { .. }
                 | Self::MoveClients { .. }
                 | Self::CheckConfig(_)
@@ -222,6 +226,19 @@ impl Query {
                 | Self::TestConnection(..)
         )
     }
+}
+
+/// Selects dead letters. The names are in their stored form.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct RetryRequest {
+    pub(super) object: u64,
+    pub(super) principal: Option<String>,
+    pub(super) client_id: Option<String>,
+    pub(super) reason: Option<String>,
+    /// The number of the first partition, and the offsets within it.
+    pub(super) partition: u8,
+    pub(super) offsets: Range<u64>,
+    pub(super) stays_in_partition: bool,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]

@@ -13,7 +13,7 @@ use super::messaging::{
     clients, diagnosis, paging, publish, routes, stored_rights, subscribers, trace, traffic,
 };
 use super::monitoring::{check, report, scrub};
-use super::objects::{births, consumers, roll_call, workers};
+use super::objects::{births, consumers, retry, roll_call, workers};
 use super::{config, drain, fault_tolerance, finder, safe_stop, tenant_usage};
 
 /// Returns an empty response for a malformed or forbidden query. `from` is `None` for this node.
@@ -62,6 +62,9 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
         }
         Query::DiscardLost(request) => {
             encode(&scrub::discard_locally(node, request, DiscardMode::Discard).await)
+        }
+        Query::RetryDeadLetters(request) => {
+            encode(&Box::pin(retry::run_locally(node, *request)).await)
         }
         Query::DrainStatus => encode(&Ok(drain::local_status(node))),
         Query::Drain(action) => encode(&drain::change_locally(node, action)),

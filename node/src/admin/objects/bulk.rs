@@ -271,33 +271,27 @@ async fn run_scan(
     }
 
     let result = if operation == Operation::RetryDeadLetters && subject.needs_room {
-        Box::pin(retry::run(node, subject.id, &mut scan)).await
+        Box::pin(retry::run(node, subject.id, &scan)).await
     } else {
         let change = scan.run_for(node, operation.action(), CHANGE_TIME_LIMIT);
-        change.await.map(|()| retry::Kept::default())
+        let changed = change.await;
+        changed.map(|()| scan.result())
     };
     let audit_action = subject.audit_action;
-    let kept = match result {
-        Ok(kept) => kept,
+    let result = match result {
+        Ok(result) => result,
         Err(problem) => {
             node.audit(caller, audit_action, format!("{target}, unconfirmed"))
                 .await;
             return Err(problem.with_hint("a part may have taken effect; repeat the command"));
         }
     };
-    let count = scan.count;
+    let count = result.count;
     if count > 0 {
         node.audit(caller, audit_action, format!("{target}, count: {count}"))
             .await;
     }
-    let unfinished = scan.unfinished();
-    let next = format!("{}-{}", unfinished.start, unfinished.end);
-    Ok(BulkResult {
-        count,
-        next: (!scan.is_done()).then_some(next),
-        remaining: (kept.without_room > 0).then_some(kept.without_room),
-        expired: (kept.expired > 0).then_some(kept.expired),
-    })
+    Ok(result)
 }
 
 /// Guards the paths for all dead letters. The listing on such a path accepts a selector, so a caller

@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use quorate_admin::PageRequest;
 use quorate_admin::api::{
-    Code, MessageCount, MessageSelector, Payload, Problem, StoredMessageInfo, StoredMessagePage,
+    BulkResult, Code, MessageCount, MessageSelector, Payload, Problem, StoredMessageInfo,
+    StoredMessagePage,
 };
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{ObjectId, Offset, Timestamp};
@@ -385,6 +386,30 @@ impl Scan {
     pub(super) fn stay_in_partition(&mut self) {
         let number = self.remaining.start.number;
         self.partitions.retain(|id| id.partition_number() == number);
+    }
+
+    /// Whether it covers no partition besides that of the next step.
+    pub(super) fn stays_in_partition(&self) -> bool {
+        let number = self.remaining.start.number;
+        self.partitions
+            .iter()
+            .all(|id| id.partition_number() == number)
+    }
+
+    pub(super) const fn filter(&self) -> &MessageFilter {
+        &self.filter
+    }
+
+    /// What it has done, and where to continue.
+    pub(super) fn result(&self) -> BulkResult {
+        let unfinished = self.unfinished();
+        let next = format!("{}-{}", unfinished.start, unfinished.end);
+        BulkResult {
+            count: self.count,
+            next: (!self.is_done()).then_some(next),
+            remaining: None,
+            expired: None,
+        }
     }
 
     pub(super) fn abandon(&mut self) {

@@ -3,29 +3,37 @@
 //! The two have separate size limits, so a retry adds to what waits. It fills at most half of that
 //! limit, and leaves the other half to the publishers. A queue's expired dead letters stay, because
 //! no consumer could be sent them.
+//!
+//! The leader of the metadata group runs all retries, so that no two take the same room.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use quorate_admin::api::Problem;
-use quorate_model::ids::{ObjectId, Offset};
-use quorate_model::message_log::objects::BulkAction;
-use quorate_model::object::{Catalog, Object, ObjectKind, Overflow};
+use quorate_admin::api::{BulkResult, Problem};
+use quorate_model::ids::{NodeId, ObjectId, Offset};
+use quorate_model::message_log::objects::{BulkAction, MessageFilter, Selection};
+use quorate_model::object::{Catalog, Object, ObjectKind, Overflow, PartitionOffset};
+use quorate_model::state::view::ClusterView;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::messages::{self, SEARCH_VERSION, Scan, Upcoming};
+use crate::admin::access::try_again;
 use crate::admin::local_node::LocalNode;
+use crate::admin::members::{Query, RetryRequest};
+use crate::admin::problems::not_in_cluster;
 
-/// Together, these two leave a margin before the console's timeout.
+/// Leaves a margin before the console's timeout.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(28);
+/// Together, these two leave a margin before that.
 const RETRY_TIME_LIMIT: Duration = Duration::from_secs(15);
 const COUNT_TIME_LIMIT: Duration = Duration::from_secs(5);
 /// A retry that lacks room ends once the backlog has not shrunk for this long.
 const STALL_TIME: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A step takes at most this part of the limit, or one dead letter, because a retry on another node
-/// may have seen the same room.
+/// A step takes at most this part of the limit, or one dead letter, because a deposed leader may
+/// have seen the same room.
 const STEPS_PER_LIMIT: u64 = 8;
 
 /// Keeps this node's retries of one object from taking the same room.
@@ -55,14 +63,73 @@ pub(super) fn needs_room(node: &LocalNode, object: &Object) -> Result<bool, Prob
 
 /// The selected dead letters that a retry has given up on.
 #[derive(Default)]
-pub(super) struct Kept {
-    pub(super) without_room: u64,
-    pub(super) expired: u64,
+struct Kept {
+    without_room: u64,
+    expired: u64,
 }
 
-/// Retries the dead letters of `scan` as room appears. The scan is unfinished afterwards only if the
-/// time is up.
+fn leader(node: &LocalNode) -> Result<NodeId, Problem> {
+    let core = node.core()?.core().ok_or_else(not_in_cluster)?;
+    let leader = core.read_stale(|_| ()).leader;
+    leader.ok_or_else(|| try_again("the cluster has no leader"))
+}
+
+/// Has the leader retry the dead letters of `scan`. The result has a `next` only if the time is up.
 pub(super) async fn run(
+    node: &LocalNode,
+    object: ObjectId,
+    scan: &Scan,
+) -> Result<BulkResult, Problem> {
+    if scan.is_done() {
+        return Ok(scan.result());
+    }
+    let filter = scan.filter().clone();
+    let range = scan.unfinished();
+    let query = Query::RetryDeadLetters(Box::new(RetryRequest {
+        object: object.get(),
+        principal: filter.principal,
+        client_id: filter.client_id,
+        reason: filter.reason,
+        partition: range.start.number,
+        offsets: range.start.offset.get()..range.end.offset.get(),
+        stays_in_partition: scan.stays_in_partition(),
+    }));
+    let leader = leader(node)?;
+    node.members.ask_once(leader, &query, LEADER_TIMEOUT).await
+}
+
+/// Serves `Query::RetryDeadLetters`.
+pub(in crate::admin) async fn run_locally(
+    node: &LocalNode,
+    request: RetryRequest,
+) -> Result<BulkResult, Problem> {
+    let object = ObjectId::new(request.object);
+    let filter = MessageFilter {
+        principal: request.principal,
+        client_id: request.client_id,
+        reason: request.reason,
+        ..MessageFilter::default()
+    };
+    let number = request.partition;
+    let at = |offset: u64| PartitionOffset {
+        number,
+        offset: Offset::new(offset),
+    };
+    let range = at(request.offsets.start)..at(request.offsets.end);
+    let mut scan = Scan::new(node, object, Selection::DeadLetters, filter, Some(range)).await?;
+    if request.stays_in_partition {
+        scan.stay_in_partition();
+    }
+    let kept = retry_as_room_appears(node, object, &mut scan).await?;
+    Ok(BulkResult {
+        remaining: (kept.without_room > 0).then_some(kept.without_room),
+        expired: (kept.expired > 0).then_some(kept.expired),
+        ..scan.result()
+    })
+}
+
+/// The scan is unfinished afterwards only if the time is up.
+async fn retry_as_room_appears(
     node: &LocalNode,
     object: ObjectId,
     scan: &mut Scan,
@@ -76,6 +143,10 @@ pub(super) async fn run(
     let mut shrunk_at = Instant::now();
     while !scan.is_done() && Instant::now() < deadline {
         let guard = lock.lock().await;
+        let local_node = node.view(ClusterView::local_node)?;
+        if local_node != Some(leader(node)?) {
+            return Err(try_again("the leader has changed during the retry"));
+        }
         // This comes first, so that it includes a message that fails during the step.
         let room = Room::read(node, object, scan.partition()).await?;
         let (page, page_end) = scan.peek(node).await?;
