@@ -15,6 +15,7 @@
 //! - `shard_catalog`: the partitions of one shard.
 //! - `placement`: which node runs a sink or source.
 //! - `publisher`: which publishers hold their messages.
+//! - `streak`: recognises a consumer that fails every job.
 //! - `syntax`: the topics with which MQTT clients use them.
 //! - `v3`: the objects of cluster version 3.
 
@@ -28,6 +29,7 @@ mod placement;
 mod publisher;
 mod shard_catalog;
 mod sink;
+mod streak;
 mod syntax;
 mod topic_index;
 mod v3;
@@ -56,6 +58,7 @@ pub use placement::{ConnectorPlacement, HANDOVER_MS, NO_KAFKA_SUFFIX, Relocation
 pub use publisher::{Holding, ObjectUsage, Part, Publisher};
 pub use shard_catalog::ShardCatalog;
 pub use sink::{Edition, SinkSpec, StreamInput};
+pub use streak::FailureStreak;
 pub use syntax::{
     ATTEMPT_PROPERTY, DelayedTopic, DeliveryTopic, ID_PROPERTY, OFFSET_PROPERTY,
     ORIGINAL_TOPIC_PROPERTY, ObjectFilter, StreamStart, SyntaxError, TIME_PROPERTY,

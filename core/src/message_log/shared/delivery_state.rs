@@ -16,10 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_model::ids::{NodeId, Offset, Timestamp};
-use quorate_model::message_log::objects::{ObjectOutcomes, ObjectTables};
+use quorate_model::message_log::objects::{Failure, ObjectOutcomes, ObjectTables};
 use quorate_model::message_log::{
     FetchedMessage, GroupReport, Placement, Record, delivery_cost, delivery_cost_of_size,
 };
+use quorate_model::object::FailureStreak;
 use quorate_model::routing::affinity::RoutingKey;
 use quorate_model::routing::rotation::Rotation;
 use quorate_model::topic::filter::TopicFilter;
@@ -29,7 +30,6 @@ use super::consumers::{ConsumerId, Consumers, GroupId, GroupKey};
 use super::due_order::DueOrder;
 use super::progress::Progress;
 use super::schedule::{CROWD, Occupancy, Refill, Rescanned};
-use super::streak::FailureStreak;
 use super::turns::Turns;
 
 /// The scan pauses for a logged group that has this many messages queued.
@@ -332,7 +332,11 @@ impl GroupDeliveryState {
                 self.queue.remove(&offset);
                 self.queue_if_ready(unblocked);
                 if let Some(entry) = self.registration(consumer) {
-                    entry.streak.on_failed(&attempt.failure, now);
+                    match attempt.failure {
+                        Failure::Expired => {}
+                        Failure::TimedOut => entry.streak.on_timed_out(now.get()),
+                        _ => entry.streak.on_failed(now.get()),
+                    }
                 }
             } else if report.held.is_none() {
                 // A registration may repeat an earlier attempt, and lists what is held anyway.
@@ -370,7 +374,7 @@ impl GroupDeliveryState {
         for entry in &mut self.registrations {
             entry.standing = if !has_trusted || !entry.is_suspect() {
                 Standing::Good
-            } else if entry.streak.is_probe_due(self.latest_time) {
+            } else if entry.streak.is_probe_due(self.latest_time.get()) {
                 Standing::ProbeDue
             } else {
                 Standing::Resting

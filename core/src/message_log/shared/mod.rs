@@ -10,7 +10,6 @@
 //! - `publishers`: each publisher's backlog in a queue, and how much of it is passed over for now.
 //! - `turns`: lets the messages of light publishers overtake those backlogs.
 //! - `due_order`: shares a consumer among the senders of delayed messages.
-//! - `streak`: recognises a consumer that fails every job.
 //! - `consumers`: the fetch sessions, and what each has yet to be sent.
 
 mod consumers;
@@ -22,7 +21,6 @@ pub(crate) mod fetch;
 mod progress;
 mod publishers;
 mod schedule;
-mod streak;
 #[cfg(test)]
 mod tests;
 mod turns;

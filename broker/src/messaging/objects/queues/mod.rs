@@ -7,7 +7,6 @@
 mod consumers;
 mod deliveries;
 mod due;
-mod streak;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
@@ -24,8 +23,8 @@ use quorate_model::message_log::{
     Assignment, FetchedMessage, GroupDelivery, Placement, Record, delivery_cost,
 };
 use quorate_model::object::{
-    ATTEMPT_PROPERTY, DeliveryPolicy, DeliveryTopic, ID_PROPERTY, ORIGINAL_TOPIC_PROPERTY,
-    ObjectShard, PartitionOffset, TIME_PROPERTY,
+    ATTEMPT_PROPERTY, DeliveryPolicy, DeliveryTopic, FailureStreak, ID_PROPERTY,
+    ORIGINAL_TOPIC_PROPERTY, ObjectShard, PartitionOffset, TIME_PROPERTY,
 };
 use quorate_model::retained::QoS;
 use quorate_model::tenant;
@@ -37,7 +36,6 @@ use quorate_mqtt::session::{
     AckLedger, DeliveryLease, DeliveryOutcome, DeliverySource, DropReason, Input, LeaseOutcome,
 };
 use quorate_mqtt::time::MonotonicTime;
-use streak::FailureStreak;
 
 use super::access::ResolvedQueue;
 use super::outlet::{self, Outlet, OutletId};
@@ -210,7 +208,7 @@ impl Member {
     }
 
     fn is_probe_due(&self, now: MonotonicTime) -> bool {
-        self.deliveries.timed_count() == 0 && self.streak.is_probe_due(now)
+        self.deliveries.timed_count() == 0 && self.streak.is_probe_due(now.millis())
     }
 
     /// Whether the member may be sent the queue's next message, provided that it has room.
@@ -677,7 +675,7 @@ impl QueueHandler<'_> {
         if settlement == Settlement::Acked {
             member.streak = FailureStreak::default();
         } else {
-            member.streak.on_failed(now);
+            member.streak.on_failed(now.millis());
         }
         let queue = member.queue;
         let session = member.outlet.session.number;
@@ -746,7 +744,7 @@ impl QueueHandler<'_> {
         let offset = delivery.offset;
         let now = self.turn.now();
         if !member.selects(&message) {
-            member.streak.on_failed(now);
+            member.streak.on_failed(now.millis());
             let settlement = Settlement::Failed(Failure::OUTSIDE_FILTER);
             return state.settle(queue_id, offset, settlement, now);
         }
@@ -776,7 +774,7 @@ impl QueueHandler<'_> {
             DropReason::Offline | DropReason::QueueFull => Settlement::Returned,
         };
         if reason != DropReason::Expired {
-            member.streak.on_failed(now);
+            member.streak.on_failed(now.millis());
         }
         if reason == DropReason::TooLarge {
             member.too_large_from = member.too_large_from.min(size);
@@ -910,7 +908,7 @@ impl QueueHandler<'_> {
         }
         let timeout_ms = queue.policy.ack_timeout_ms;
         while let Some(offset) = member.deliveries.next_timed_out(timeout_ms, now) {
-            member.streak.on_timed_out(now);
+            member.streak.on_timed_out(now.millis());
             let settlement = Settlement::Failed(Failure::TimedOut);
             queue
                 .partitions
