@@ -15,8 +15,7 @@ use quorate_model::access::UserName;
 use quorate_model::access::command::Edit;
 use quorate_model::ids::{ObjectId, TenantId};
 use quorate_model::message_log::objects::{
-    Amount, BulkAction, ListRequest, MessageFilter, ObjectRequest, ObjectResponse, PendingAction,
-    Selection,
+    Amount, BulkAction, ListRequest, MessageFilter, ObjectRequest, ObjectResponse, Selection,
 };
 use quorate_model::object::PartitionOffset;
 use utoipa_axum::routes;
@@ -24,10 +23,9 @@ use utoipa_axum::routes;
 use super::audience::{Audience, local_tenants};
 use super::bulk::Cancellation;
 use super::messages::Scan;
-use super::{bulk, held_back, loss, messages};
+use super::{bulk, held_back, messages, v3};
 use crate::admin::access::{apply, current_policy, local_policy, require_finalized, try_again};
 use crate::admin::caller::Caller;
-use crate::admin::discard;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::scope::Scope;
 use crate::admin::users::check_not_login;
@@ -138,7 +136,7 @@ async fn cancel_all_delayed(
         let cancellation = Cancellation::All { from: query.from };
         bulk::cancel_delayed(&node, &caller, scope.tenant, cancellation).await?
     } else {
-        let cancelled = cancel_not_due(&node, &caller, scope.tenant, None).await?;
+        let cancelled = v3::cancel_not_due(&node, &caller, scope.tenant, None).await?;
         BulkResult {
             count: cancelled.count,
             next: None,
@@ -205,7 +203,7 @@ async fn cancel_delayed(
             let cancellation = Cancellation::Message(messages::parse_id(&id)?);
             cancel_to_end(&node, &caller, scope.tenant, cancellation).await?
         } else {
-            cancel_not_due(&node, &caller, scope.tenant, Some(&id)).await?
+            v3::cancel_not_due(&node, &caller, scope.tenant, Some(&id)).await?
         };
     }
     if cancelled.count == 0 {
@@ -277,22 +275,4 @@ async fn owner_of(node: &LocalNode, id: &str) -> Result<Option<TenantId>, Proble
     let first = listing.batch.messages().next();
     let found = first.filter(|message| message.offset == offset);
     Ok(found.map(|message| TenantId::of(message.topic)))
-}
-
-/// Serves cluster version 3. The caller must have checked that `tenant` owns the message `id`, or
-/// else all of them.
-async fn cancel_not_due(
-    node: &LocalNode,
-    caller: &Caller,
-    tenant: TenantId,
-    id: Option<&str>,
-) -> Result<MessageCount, Problem> {
-    let action = PendingAction::CancelDelayed;
-    discard::check(
-        caller,
-        loss::of_pending(node, ObjectId::DELAYED, action, id),
-    )
-    .await?;
-    let name = tenant.qualify("$delayed");
-    messages::resolve(node, caller, ObjectId::DELAYED, &name, action, id).await
 }

@@ -19,6 +19,7 @@
 //! - `audience`: which objects a caller sees, and how it names their publishers.
 //! - `publishers`: describes an object's largest publishers, and the commands that stop them.
 //! - `declarations`, `settings`: convert what operators write, without I/O.
+//! - `v3`: cancels delayed messages in cluster version 3.
 
 pub(super) mod apply;
 pub(super) mod audience;
@@ -45,6 +46,7 @@ mod sources;
 mod stream_sinks;
 mod streams;
 mod tour;
+mod v3;
 pub(super) mod workers;
 
 pub(super) use self::loss::{held_by_tenant, total_delayed, total_held};
