@@ -87,13 +87,12 @@ pub(crate) async fn preview(log: &LogServer, new: &SessionsConfig) -> Option<u64
     let lowers_quota = ends_protection || before.quota.exceeds(after.quota);
     let lowers_age = new.message_age_ms < old.message_age_ms;
     let is_stricter = lowers_budget || lowers_quota || lowers_age;
-    if !is_stricter || core.read_local(|state| state.view().log_layout().is_none()) {
+    if !is_stricter || !has_shards(log) {
         return Some(0);
     }
 
-    let mut round = core.read_local(|state| Round::new(log, state))?;
+    let mut round = Round::preview(log)?;
     round.limits = after;
-    round.mode = Mode::Preview;
     let sizes = try_join_all(round.sizes());
     let sizes = sizes.await.ok()?;
     // Each limit drops the oldest messages, so their counts overlap.
@@ -123,12 +122,10 @@ pub(crate) async fn preview_tenant_limit(
     tenant: TenantId,
     max_bytes: u64,
 ) -> Option<u64> {
-    let core = log.peers.core();
-    if core.read_local(|state| state.view().log_layout().is_none()) {
+    if !has_shards(log) {
         return Some(0);
     }
-    let mut round = core.read_local(|state| Round::new(log, state))?;
-    round.mode = Mode::Preview;
+    let mut round = Round::preview(log)?;
     round.tenant_limits = BTreeMap::from([(tenant, max_bytes)]);
     let sizes = try_join_all(round.sizes());
     let sizes = sizes.await.ok()?;
@@ -141,12 +138,10 @@ pub(crate) async fn preview_transfer(
     session: &ReaderId,
     user: &UserName,
 ) -> Option<u64> {
-    let core = log.peers.core();
-    if core.read_local(|state| state.view().log_layout().is_none()) {
+    if !has_shards(log) {
         return Some(0);
     }
-    let mut round = core.read_local(|state| Round::new(log, state))?;
-    round.mode = Mode::Preview;
+    let mut round = Round::preview(log)?;
     let previous = round.sessions.user_of(session);
     let was_protected = round.matches_a_pattern(session, previous.as_ref());
     let is_protected = round.matches_a_pattern(session, Some(user));
@@ -170,6 +165,11 @@ pub(crate) async fn preview_transfer(
         messages = messages.max(beyond_budget).max(beyond_tenant_limit);
     }
     Some(messages)
+}
+
+fn has_shards(log: &LogServer) -> bool {
+    let core = log.peers.core();
+    core.read_local(|state| state.view().log_layout().is_some())
 }
 
 #[derive(Default)]
@@ -383,6 +383,14 @@ impl<'a> Round<'a> {
             alarms: alarms.cloned().collect(),
             now: core.replica().entry_time().max(state.time()),
         })
+    }
+
+    /// Like [`Self::new`], for a round that drops nothing.
+    fn preview(log: &'a LogServer) -> Option<Self> {
+        let core = log.peers.core();
+        let mut round = core.read_local(|state| Self::new(log, state))?;
+        round.mode = Mode::Preview;
+        Some(round)
     }
 
     fn is_protected(&self, holder: &Holder, consumer: &ReaderId) -> bool {
