@@ -171,7 +171,7 @@ pub struct WorkerInfo {
     /// Whether the server may be denying access to its node. If that lasts, it tries other nodes.
     #[serde(default)]
     pub is_refused: bool,
-    /// How long it has been failing, in milliseconds; null unless it is `failing`.
+    /// How long the worker has been failing, in milliseconds; null unless it is `failing`.
     #[serde(default)]
     pub failing_ms: Option<u64>,
     /// The pause that a failing sink's target has last asked for, in milliseconds, up to a minute.
