@@ -895,13 +895,14 @@ fn backlog_of_one_publisher_holds_back_no_other_in_an_ordered_queue() {
     assert!(outcomes.ahead.is_empty());
 }
 
+fn expiry(offset: u64) -> GroupReport {
+    let mut report = failure(offset, 1);
+    report.failed[0].failure = Failure::Expired;
+    report
+}
+
 #[test]
 fn expired_job_of_an_ordered_queue_does_not_hold_its_publisher_until_the_commit() {
-    let expiry = |offset| {
-        let mut report = failure(offset, 1);
-        report.failed[0].failure = Failure::Expired;
-        report
-    };
     let mut fixture = Fixture::new();
     fixture.log.policy.is_ordered = true;
     fixture.append("a", 5);
@@ -921,6 +922,116 @@ fn expired_job_of_an_ordered_queue_does_not_hold_its_publisher_until_the_commit(
     assert_eq!(fixture.receive_offsets(1), [4]);
     let dead_letters = fixture.log.objects.dead_letters(ObjectId::new(1));
     assert_eq!(dead_letters.messages, 4);
+}
+
+/// Node 1 holds job 1 when the leader changes, and the expiry of job 0 is not committed.
+fn new_leader_after_an_expiry() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.log.policy.is_ordered = true;
+    fixture.append("a", 4);
+    fixture.store_queue(0);
+    fixture.report(1, vec![registration(QUEUE, UNLIMITED, &[], &[])]);
+    assert_eq!(fixture.receive_offsets(1), [0]);
+    fixture.report(1, vec![expiry(0)]);
+    assert_eq!(fixture.receive_offsets(1), [1]);
+    fixture.dispatcher = Dispatcher::new(2, SINCE, fixture.log.end(), fixture.now);
+    fixture.report(2, vec![registration(QUEUE, UNLIMITED, &[], &[])]);
+    fixture
+}
+
+#[test]
+fn expiry_that_is_repeated_to_a_new_leader_keeps_the_order() {
+    for is_scanned_first in [false, true] {
+        let mut fixture = new_leader_after_an_expiry();
+        if is_scanned_first {
+            assert!(fixture.receive(2).is_empty());
+        }
+        let report = GroupReport {
+            failed: expiry(0).failed,
+            ..registration(QUEUE, 0, &[], &[1])
+        };
+        fixture.report(1, vec![report]);
+        fixture.now += Duration::from_secs(2);
+        fixture.refresh_objects();
+        assert!(fixture.receive(2).is_empty());
+        fixture.report(1, vec![progress(QUEUE, 0, &[1], &[])]);
+        assert_eq!(fixture.receive_offsets(2), [2]);
+        fixture.commit_outcomes();
+        let dead_letters = fixture.log.objects.dead_letters(ObjectId::new(1));
+        assert_eq!(dead_letters.messages, 1);
+    }
+}
+
+#[test]
+fn expiry_that_is_lost_with_the_leader_comes_before_the_later_jobs_again() {
+    let mut fixture = new_leader_after_an_expiry();
+    fixture.now += Duration::from_secs(2);
+    fixture.refresh_objects();
+    assert_eq!(fixture.receive(2), [(0, true)]);
+    fixture.report(2, vec![expiry(0)]);
+    assert_eq!(fixture.receive(2), [(1, true)]);
+}
+
+/// Node 1 is busy with job 0. Node 2 has let the last attempt of job 1 time out, and has room.
+fn queue_with_a_suspect(jobs: usize) -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.append("t", jobs);
+    fixture.store_queue(0);
+    for node in [1, 2] {
+        fixture.report(node, vec![registration(QUEUE, ONE, &[], &[])]);
+        assert_eq!(fixture.receive_offsets(node), [node - 1]);
+    }
+    let report = GroupReport {
+        members: 0,
+        ..failure(1, fixture.log.policy.max_attempts)
+    };
+    fixture.report(2, vec![report]);
+    fixture
+}
+
+#[test]
+fn suspect_consumer_is_throttled_only_while_another_can_take_jobs() {
+    let busy = || progress(QUEUE, 0, &[], &[]);
+    let without_members = GroupReport {
+        members: 0,
+        ..busy()
+    };
+    let without_capacity = GroupReport {
+        max_messages: 0,
+        ..busy()
+    };
+    for report in [without_members, without_capacity] {
+        let mut fixture = queue_with_a_suspect(5);
+        fixture.report(1, vec![busy()]);
+        assert_eq!(fixture.receive_offsets(2), [2]);
+        fixture.report(1, vec![report]);
+        assert_eq!(fixture.receive_offsets(2), [3, 4]);
+    }
+}
+
+#[test]
+fn suspect_consumer_is_not_throttled_for_one_whose_session_is_closed() {
+    let mut fixture = queue_with_a_suspect(5);
+    fixture.now += Duration::from_secs(2);
+    assert_eq!(fixture.receive_offsets(2), [2]);
+    fixture.dispatcher.tick(&fixture.log, fixture.now);
+    assert_eq!(fixture.receive_offsets(2), [3, 4]);
+}
+
+#[test]
+fn returned_job_with_half_of_its_attempts_used_is_no_probe() {
+    let mut fixture = queue_with_a_suspect(2);
+    let half = fixture.log.policy.max_attempts / 2;
+    fixture.report(1, vec![failure(0, half)]);
+    fixture.commit_outcomes();
+    fixture.log.time = Timestamp::new(3_600_000);
+    fixture.refresh_objects();
+    assert_eq!(fixture.receive_offsets(1), [0]);
+
+    fixture.report(1, vec![progress(QUEUE, 0, &[], &[0])]);
+    assert!(fixture.receive(2).is_empty());
+    fixture.report(1, vec![progress(QUEUE, ONE, &[], &[])]);
+    assert_eq!(fixture.receive_offsets(1), [0]);
 }
 
 /// More than the leader loads.

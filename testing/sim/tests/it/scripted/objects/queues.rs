@@ -170,6 +170,29 @@ fn failing_worker_makes_no_dead_letters_while_a_healthy_one_is_busy() {
 }
 
 #[test]
+fn worker_keeps_its_turn_for_small_jobs_after_one_with_too_long_a_topic() {
+    run(cluster(1, 1), |sim| {
+        let policy = DeliveryPolicy {
+            max_attempts: 1,
+            ..QUICK
+        };
+        let queue = create_queue(sim, policy);
+        let mut tiny = tiny_worker(sim, 2, "tiny");
+        let mut publisher = sim.connect(2, "publisher");
+        let long = format!("{:x<300}", "q/");
+        publisher.publish(&qos1(&long, b""));
+        sim.sleep(SETTLE_MS);
+        assert_eq!(stats(sim, queue).dead_letters, 1);
+
+        let mut other = worker(sim, 2, "other");
+        publisher.publish(&qos1(&long, b"large"));
+        other.expect_and_ack(&long, b"large");
+        publisher.publish(&qos1("q/a", b"small"));
+        tiny.expect_and_ack("q/a", b"small");
+    });
+}
+
+#[test]
 fn failing_worker_recovers_while_the_other_one_hangs() {
     for machine in [2, 3] {
         run(cluster(1, 2), move |sim| {
