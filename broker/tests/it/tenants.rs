@@ -1,6 +1,8 @@
 //! Clients of different tenants with the same names. `.ci/full tenants` also runs the other
 //! modules inside a tenant; see `support::tenants`.
 
+use std::num::NonZeroU16;
+
 use quorate_model::access::TenantSettings;
 use quorate_model::access::command::{AccessCommand, Edit};
 use quorate_model::access::{
@@ -60,6 +62,15 @@ impl Tenants {
 
     fn try_connect(&self, tenant: usize, id: &str) -> u8 {
         self.open(tenant).try_connect(&Connect::new(V5, id))
+    }
+
+    fn update(&self, tenant: usize, expected: TenantSettings, settings: TenantSettings) {
+        let update = TenantEdit::Update {
+            id: id(tenant),
+            expected,
+            settings,
+        };
+        tenants::edit(&self.0.control_plane, Edit::Tenant(Box::new(update)));
     }
 
     fn set_state(&self, tenant: usize, state: TenantState) {
@@ -217,21 +228,12 @@ fn suspension_disconnects_one_tenant_until_it_ends() {
 #[test]
 fn rate_quota_holds_back_only_its_tenant_until_it_is_lifted() {
     let broker = Tenants::start();
-    let update = |expected, settings| {
-        let id = id(ACME);
-        let update = TenantEdit::Update {
-            id,
-            expected,
-            settings,
-        };
-        tenants::edit(&broker.0.control_plane, Edit::Tenant(Box::new(update)));
-    };
     let mut subscriber = broker.client(ACME, "subscriber");
     subscriber.subscribe_to("t", QoS::AtMostOnce);
     let [mut first, mut second] = ["first", "second"].map(|name| broker.client(ACME, name));
     let mut limited = TenantSettings::default();
     limited.quotas.max_byte_rate = Some(1);
-    update(TenantSettings::default(), limited.clone());
+    broker.update(ACME, TenantSettings::default(), limited.clone());
 
     // This message takes minutes to repay.
     first.send_publish(&message("t", QoS::AtMostOnce, &[0; 1_000]));
@@ -243,7 +245,7 @@ fn rate_quota_holds_back_only_its_tenant_until_it_is_lifted() {
     other.expect_message("t", b"free");
     subscriber.expect_nothing_pending();
 
-    update(limited, TenantSettings::default());
+    broker.update(ACME, limited, TenantSettings::default());
     subscriber.expect_message("t", b"held");
 }
 
@@ -254,12 +256,7 @@ fn large_message_holds_back_only_large_ones_of_its_tenant() {
     subscriber.subscribe_to("t", QoS::AtMostOnce);
     let mut settings = TenantSettings::default();
     settings.quotas.max_byte_rate = Some(100);
-    let update = TenantEdit::Update {
-        id: id(ACME),
-        expected: TenantSettings::default(),
-        settings,
-    };
-    tenants::edit(&broker.0.control_plane, Edit::Tenant(Box::new(update)));
+    broker.update(ACME, TenantSettings::default(), settings);
 
     // This message takes minutes to repay.
     let large = vec![0; 30_000];
@@ -276,4 +273,36 @@ fn large_message_holds_back_only_large_ones_of_its_tenant() {
         subscriber.expect_message("t", &[1; 40]);
     }
     subscriber.expect_nothing_pending();
+}
+
+#[test]
+fn aliased_topic_counts_towards_the_size_of_a_message_in_the_tenant_rate() {
+    let broker = Tenants::start();
+    let mut subscriber = broker.client(ACME, "subscriber");
+    subscriber.subscribe_to("#", QoS::AtMostOnce);
+    let mut heavy = broker.client(ACME, "heavy");
+    let mut send_aliased = |topic: &str, payload: &[u8]| {
+        heavy.send_publish(&Publish {
+            topic_alias: Some(NonZeroU16::MIN),
+            ..message(topic, QoS::AtMostOnce, payload)
+        });
+    };
+    let topic = "x".repeat(10_000);
+    send_aliased(&topic, b"free");
+    subscriber.expect_message(&topic, b"free");
+    let mut limited = TenantSettings::default();
+    limited.quotas.max_byte_rate = Some(50);
+    broker.update(ACME, TenantSettings::default(), limited.clone());
+
+    // These packets are small, but each message takes minutes to repay.
+    send_aliased("", b"first");
+    send_aliased("", b"held");
+    subscriber.expect_message(&topic, b"first");
+    let mut light = broker.client(ACME, "light");
+    light.send_publish(&message("t", QoS::AtMostOnce, b"small"));
+    subscriber.expect_message("t", b"small");
+    subscriber.expect_nothing_pending();
+
+    broker.update(ACME, limited, TenantSettings::default());
+    subscriber.expect_message(&topic, b"held");
 }

@@ -119,11 +119,33 @@ fn group_is_protected_by_a_member_that_did_not_create_it() {
     assert_refused_at_tenant_quota("user:acme:billing", "$share/g/orders", &["old", "billing"]);
 }
 
-/// Each of `subscribers` is a user of `acme`, with an offline session of the same name.
+/// The log is between the sizes at which its own refusals end and start.
+#[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
+fn end_of_a_refusal_in_a_tenant_starts_none_for_others() {
+    let directory = tempfile::tempdir().unwrap();
+    let protection = "sessions.refuse_when_full=['client:keeper', 'client:acme:billing']";
+    let settings = SMALL_LOG.into_iter().chain([protection]).map(String::from);
+    let node = Node::start_serving(directory.path(), "one", settings.collect());
+    offline_session(node.mqtt_address(), "keeper");
+    let mut publisher = connect_v5(node.mqtt_address(), "publisher");
+    let payload = incompressible_payload();
+    for _ in 0..44_000_000 / LARGE_PAYLOAD_BYTES {
+        publisher.publish(&message("keeper", QoS::AtLeastOnce, &payload));
+    }
+    fill_and_raise_tenant_quota(&node, "orders", &["billing"]);
+}
+
 fn assert_refused_at_tenant_quota(pattern: &str, filter: &str, subscribers: &[&str]) {
     let directory = tempfile::tempdir().unwrap();
     let settings = vec![format!("sessions.refuse_when_full={pattern}")];
     let node = Node::start_serving(directory.path(), "one", settings);
+    fill_and_raise_tenant_quota(&node, filter, subscribers);
+}
+
+/// Expects `filter` to be the only refused one until the quota is raised. Each of `subscribers` is
+/// a user of `acme`, with an offline session of the same name.
+fn fill_and_raise_tenant_quota(node: &Node, filter: &str, subscribers: &[&str]) {
     node.cli("tenant create acme --max-stored-bytes 1MB --yes")
         .expect_success();
     let add_and_connect = |name: &str| {
@@ -163,6 +185,16 @@ fn assert_refused_at_tenant_quota(pattern: &str, filter: &str, subscribers: &[&s
         ensure(!is_accepted("orders"), "accepted")
     });
     assert!(is_accepted("other"));
+
+    node.cli("tenant update acme --max-stored-bytes 10MB")
+        .expect_success();
+    wait_until("no filter is refused", || {
+        let filters = node.metric("quorate_message_log_refused_filters");
+        ensure(filters == 0, filters)
+    });
+    wait_until("a publish is accepted", || {
+        ensure(is_accepted("orders"), "refused")
+    });
     assert_eq!(node.metric("quorate_message_log_dropped_total"), 0);
 }
 
