@@ -227,3 +227,28 @@ fn to_config_kind(kind: ExampleKind) -> quorate_conf::ExampleKind {
         ExampleKind::Single => quorate_conf::ExampleKind::Single,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::terminal::ColorChoice;
+
+    /// `setup renew` relies on this: a stricter check would let a healthy node's certificate expire.
+    #[test]
+    fn check_of_a_start_refuses_only_an_access_file_that_a_node_refuses() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("access.toml");
+        let rule = "[[rule]]\npermission = 'allow'\naction = 'all'\ntopic = '$stream/log/a'\n";
+        fs::write(&path, rule).unwrap();
+        let overrides = [format!("auth.file={}", path.display())];
+        let loaded = load(None, &overrides, Some(dir.path())).unwrap();
+        let output = Output::new(ColorChoice::Never);
+        assert!(access_file::check_strictly(&loaded.config).is_err());
+        check_start(&loaded, &output).unwrap();
+
+        fs::write(&path, "[[rule]").unwrap();
+        assert!(check_start(&loaded, &output).is_err());
+    }
+}

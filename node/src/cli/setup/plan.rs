@@ -532,6 +532,35 @@ mod tests {
     }
 
     #[test]
+    fn renewal_refuses_an_unusable_certificate_but_replaces_one() {
+        let (_root, mut files) = installed_host();
+        set_up_first(&mut files, "a@10.0.0.1").unwrap();
+        let contents = |files: &Files| {
+            [SERVER_CERT, SERVER_KEY, OLD_SERVER_CERT, OLD_SERVER_KEY]
+                .map(|path| files.read(path).unwrap())
+        };
+        renewal(&mut files, None, None).unwrap();
+        let before = contents(&files);
+        let name = configured_name(&files).unwrap();
+        let mismatched = ServerCertificate {
+            chain: issue(&files, &name).unwrap().server.chain,
+            key: Secret::new(files.read(SERVER_KEY).unwrap().unwrap()),
+        };
+        let error = renewal(&mut files, Some(mismatched), None)
+            .unwrap_err()
+            .error;
+        assert!(error.contains("another certificate"), "{error}");
+        assert_eq!(contents(&files), before);
+
+        // A damaged certificate must not replace the usable copies.
+        files.replace(SERVER_CERT, "damaged", Readers::Root);
+        assert!(renewal(&mut files, None, None).unwrap().is_empty());
+        let after = contents(&files);
+        assert_ne!(after[0].as_deref(), Some("damaged"));
+        assert_eq!(after[2..], before[2..]);
+    }
+
+    #[test]
     fn renewal_reports_a_dropped_name_and_another_ca() {
         let (root, mut files) = installed_host();
         set_up_first(&mut files, "a@10.0.0.1").unwrap();
