@@ -129,20 +129,10 @@ pub(crate) async fn plan(active: &ActiveMember) -> Result<RecoveryPlan, Recovery
             }
         }
     }
-    // Another survivor can have the shards of a resize that this core has missed.
-    let listed = replicas
-        .iter()
-        .filter_map(|(_, position)| match position.group {
-            RaftGroup::Shard(number) => Some(number.saturating_add(1)),
-            RaftGroup::Metadata => None,
-        });
-    let shards = listed.fold(shards, u8::max);
-    let groups = std::iter::once(RaftGroup::Metadata).chain((0..shards).map(RaftGroup::Shard));
-    let groups = groups.map(|group| plan_group(group, &replicas, active.node()));
     Ok(RecoveryPlan {
         survivors,
         lost,
-        groups: groups.collect(),
+        groups: plan_groups(shards, &replicas, active.node()),
     })
 }
 
@@ -165,6 +155,25 @@ async fn list_replicas(
         tokio::time::sleep(PROBE_INTERVAL).await;
     }
     None
+}
+
+fn plan_groups(
+    known_shards: u8,
+    replicas: &[(NodeId, ReplicaPosition)],
+    local: NodeId,
+) -> Vec<GroupPlan> {
+    // Another survivor can have the shards of a resize that this core has missed.
+    let listed = replicas
+        .iter()
+        .filter_map(|(_, position)| match position.group {
+            RaftGroup::Shard(number) => Some(number.saturating_add(1)),
+            RaftGroup::Metadata => None,
+        });
+    let shards = listed.fold(known_shards, u8::max);
+    let groups = std::iter::once(RaftGroup::Metadata).chain((0..shards).map(RaftGroup::Shard));
+    groups
+        .map(|group| plan_group(group, replicas, local))
+        .collect()
 }
 
 fn plan_group(
@@ -334,5 +343,40 @@ impl Recovery {
             .await
             .inspect_err(|error| self.context.fail(error))?;
         Ok(swapped?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plan_copies_the_shards_of_a_resize_that_this_core_has_missed() {
+        let local = NodeId::new(1);
+        let other = NodeId::new(2);
+        let replica = |node, group, index| {
+            let position = ReplicaPosition {
+                group,
+                last_entry: (1, index),
+                time: Timestamp::default(),
+                voters: (1..=5).map(NodeId::new).collect(),
+            };
+            (node, position)
+        };
+        let replicas = [
+            replica(local, RaftGroup::Metadata, 10),
+            replica(local, RaftGroup::Shard(0), 10),
+            replica(other, RaftGroup::Metadata, 20),
+            replica(other, RaftGroup::Shard(2), 1),
+        ];
+        let source = |plan: &GroupPlan| (plan.group, plan.source.map(|(node, _)| node));
+        let sources = Vec::from_iter(plan_groups(1, &replicas, local).iter().map(source));
+        let expected = [
+            (RaftGroup::Metadata, Some(other)),
+            (RaftGroup::Shard(0), Some(local)),
+            (RaftGroup::Shard(1), None),
+            (RaftGroup::Shard(2), Some(other)),
+        ];
+        assert_eq!(sources, expected);
     }
 }
