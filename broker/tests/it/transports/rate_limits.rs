@@ -1,6 +1,7 @@
 //! Tests of per-listener rate and connection limits. Traffic above a rate limit is delayed, never
 //! dropped.
 
+use std::net::SocketAddr;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::time::{Duration, Instant};
 
@@ -9,6 +10,7 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, Publish};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
+use socket2::{Domain, Socket, Type};
 
 use crate::support::users::{Users, connect_as, mosquitto_hash};
 use crate::support::{
@@ -264,6 +266,93 @@ fn takeover_or_refused_claim_on_a_full_listener_displaces_nobody() {
     let extra = connect_as(Version::V5, "extra", "fleet", "secret");
     broker.expect_refusal(&extra, ReasonCode::ServerBusy);
     clients.iter_mut().for_each(Client::expect_nothing_pending);
+}
+
+/// Opens connections from 127.0.0.2 that send nothing. All other clients connect from 127.0.0.1.
+fn silent_flood(broker: &TestBroker, count: usize) -> Vec<Socket> {
+    let source = SocketAddr::from(([127, 0, 0, 2], 0));
+    let open = |_| {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        socket.bind(&source.into()).unwrap();
+        socket.connect(&broker.address.into()).unwrap();
+        socket
+    };
+    (0..count).map(open).collect()
+}
+
+/// A client of a proxy, which reports it as 192.0.2.`host`.
+fn proxied(host: u8) -> Connector {
+    let header = format!("PROXY TCP4 192.0.2.{host} 192.0.2.1 50123 1883\r\n");
+    Connector {
+        proxy_header: Some(header.into_bytes()),
+        ..Connector::default()
+    }
+}
+
+#[test]
+fn silent_flood_does_not_use_up_the_connect_rate() {
+    for per_address in [Some(NonZeroU32::MIN), None] {
+        let mut listener = tcp_listener();
+        listener.common.max_connect_rate = Some(NonZeroU32::MIN);
+        listener.common.max_connections_per_address = per_address;
+        let broker = TestBroker::with_listeners(vec![listener]);
+        // In order of arrival, these would take 100 s.
+        let _flood = silent_flood(&broker, 100);
+        connect_client(broker.address, "bystander");
+    }
+}
+
+#[test]
+fn silent_flood_behind_a_proxy_does_not_use_up_the_connect_rate() {
+    let mut listener = tcp_listener();
+    listener.common.proxy_protocol = true;
+    listener.common.max_connect_rate = Some(NonZeroU32::MIN);
+    let broker = TestBroker::with_listeners(vec![listener]);
+    let _flood = [(); 100].map(|()| proxied(66).open(broker.address));
+    proxied(7).client(broker.address, "bystander");
+}
+
+#[test]
+fn silent_flood_does_not_hold_up_the_queue_of_a_full_node() {
+    let broker = TestBroker::with_config(|config| config.max_descriptors = Some(2));
+    // With a grace period for each, these would take 30 s.
+    let _flood = silent_flood(&broker, 600);
+    connect_client(broker.address, "bystander");
+}
+
+#[test]
+fn silent_flood_behind_a_proxy_sheds_no_slow_login_from_another_address() {
+    let mut listener = tcp_listener();
+    listener.common.proxy_protocol = true;
+    let broker = TestBroker::with_config(|config| {
+        config.listeners = vec![listener];
+        config.max_descriptors = Some(8);
+    });
+    let mut slow = Client::from_stream(proxied(7).open(broker.address), Version::V5);
+    let _flood = [(); 10].map(|()| proxied(66).open(broker.address));
+    let refusals = &broker.broker().metrics().refusals;
+    wait_until(|| !refusals.totals().contains(&("descriptor_limit", 0)));
+    slow.connect(&Connect::new(Version::V5, "slow"));
+}
+
+#[test]
+fn small_full_listener_allows_takeover_and_displacement() {
+    let mut listener = tcp_listener();
+    listener.common.max_connections = NonZeroU32::new(2).unwrap();
+    // The users of any other tenant count as one principal.
+    let broker = TestBroker::in_default_tenant(|config| config.listeners = vec![listener]);
+    let users = Users::add_to(&broker);
+    users.set("fleet", mosquitto_hash("secret", 1));
+    users.set("other", mosquitto_hash("secret", 1));
+    let log_in =
+        |id: &str, user: &str| broker.connect(&connect_as(Version::V5, id, user, "secret"));
+    let mut oldest = log_in("1", "fleet");
+    let mut half_open = log_in("2", "fleet");
+    let mut successor = log_in("2", "fleet");
+    half_open.expect_disconnect(ReasonCode::SessionTakenOver);
+    let _other = log_in("3", "other");
+    successor.expect_disconnect(ReasonCode::QuotaExceeded);
+    oldest.expect_nothing_pending();
 }
 
 #[test]
