@@ -21,6 +21,9 @@ use crate::addresses::AddressCounts;
 use crate::layers::{Layers, LayersBuilder, RateLimiter};
 use crate::tls::{CertificateError, ReloadableTls};
 
+/// Even the smallest listener has room for a slow login beside a larger address, which is shed first.
+const MIN_LOGIN_RESERVE: usize = 4;
+
 /// The room that a limit on connections keeps for those that have yet to log in. Without it, a full
 /// node could not tell whose connection it refuses.
 pub fn login_reserve(limit: usize) -> usize {
@@ -176,7 +179,7 @@ impl Listener {
     /// How many connections may be open, including those that have yet to log in.
     pub fn max_open(&self) -> usize {
         let max_clients = self.max_clients();
-        max_clients.saturating_add(login_reserve(max_clients))
+        max_clients.saturating_add(login_reserve(max_clients).max(MIN_LOGIN_RESERVE))
     }
 
     pub fn is_full(&self) -> bool {

@@ -53,14 +53,14 @@ section! {
         pub enabled: bool,
 
         /// Maximum number of connected clients on the listener. A further client displaces one of
-        /// the principal that has the most, or else is refused. Another sixteenth, at most 256, may
-        /// be logging in.
+        /// the principal that has the most, or else is refused. Another sixteenth, from 4 to 256,
+        /// may be logging in.
         #[key(integer(1..=u32::MAX), default = 10000000)]
         pub max_connections: NonZeroU32,
 
         /// Maximum number of concurrent connections from one IPv4 address or IPv6 /64 network, or
-        /// "off" for no limit. With proxy_protocol, the address in the header counts. Connections
-        /// that were opened while there was no limit do not count.
+        /// "off" for no limit. With proxy_protocol, the address in the header counts, from the
+        /// CONNECT on. Connections that were opened while there was no limit do not count.
         #[key(integer(1..=u32::MAX).or_off(), default = "off")]
         pub max_connections_per_address: Option<NonZeroU32>,
 

@@ -3,15 +3,19 @@
 //!
 //! Once the file descriptors or a listener's connections are used up, a new connection replaces one
 //! that has not authenticated or only lingers. If there is none, the new one is refused.
+//!
+//! The kernel's queue is first in, first out, so a connection that waits holds up all behind it.
+//! Once that has lasted for a while, the connections of a flooding address *give way*: each is
+//! closed if another follows it.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU32;
 use std::sync::atomic::Ordering;
 
 use mio::net::TcpStream;
-use quorate_listener::{Socket, TokenBucket, login_reserve};
+use quorate_listener::{Socket, TokenBucket, login_reserve, proxy_protocol};
 use quorate_mqtt::time::MonotonicTime;
 use socket2::SockRef;
 
@@ -27,10 +31,19 @@ use crate::util::LogThrottle;
 struct AcceptState {
     /// `None` if the accept rate is unlimited.
     rate_limiter: Option<TokenBucket>,
-    /// An accepted connection that waits for another to be shed.
+    /// An accepted connection that waits for the rate, or for another to be shed.
     waiting: Option<(TcpStream, SocketAddr)>,
+    /// When a connection first had to wait, since the queue was last empty.
+    blocked_since: Option<MonotonicTime>,
     /// A timer is set to resume accepting.
     is_retry_scheduled: bool,
+}
+
+/// Why a connection cannot be taken on yet.
+#[derive(Clone, Copy)]
+enum Shortage {
+    Rate { ready_at: MonotonicTime },
+    Room(Pool),
 }
 
 /// The length of the TCP accept queue; the kernel may cap it. It is large because all clients of a
@@ -45,6 +58,12 @@ const SHED_RETRY_DELAY_MS: u64 = 10;
 const MAX_ACCEPTS_PER_CALL: usize = 1_024;
 /// The most connections that a reactor closes for one `ReactorEvent::ShedConnections`.
 const SHED_BATCH: usize = 32;
+/// How long connections may hold up the queue before a flood gives way. A shorter burst only waits.
+const MAX_BLOCKED_MS: u64 = 1_000;
+/// An address floods if its sheddable connections amount to this much of `max_connect_rate`.
+const MAX_PENDING_SECONDS: u32 = 2;
+/// The longest PROXY header that is understood before its connection is read.
+const PEEK_BYTES: usize = 4_096;
 
 /// Asks all reactors to close sheddable connections of the pool. Returns false if there are none.
 pub(crate) fn request_shedding(shared: &Shared, pool: Pool) -> bool {
@@ -71,6 +90,14 @@ fn is_short(shared: &Shared, pool: Pool) -> bool {
     };
     let headroom = (login_reserve(limit) / 4).clamp(2, SHED_BATCH);
     used.saturating_add(headroom) > limit
+}
+
+/// The client's address, if the PROXY header has arrived. The header stays in the socket.
+fn peek_proxy_source(socket: &TcpStream) -> Option<SocketAddr> {
+    let mut buffer = [0; PEEK_BYTES];
+    let length = socket.peek(&mut buffer).ok()?;
+    let header = proxy_protocol::read(&buffer[..length]).ok().flatten()?;
+    header.source
 }
 
 impl AcceptState {
@@ -101,7 +128,7 @@ impl Acceptor {
         self.listeners.entry(listener).or_default()
     }
 
-    /// Drops the connections that wait for another to be shed.
+    /// Drops the connections that wait.
     pub(crate) fn close(&mut self) {
         self.listeners.clear();
     }
@@ -159,40 +186,62 @@ impl AcceptHandler<'_> {
                 self.record_refusal(peer, RefusalCause::AddressLimit);
                 continue;
             }
-            match self.acquire_room(listener) {
-                Ok(()) => self.on_tcp_accepted(listener, socket, peer),
-                Err(pool) if request_shedding(self.shared, pool) => {
-                    self.acceptor.state(listener).waiting = Some((socket, peer));
-                    return self.schedule_accept(listener, now.plus_millis(SHED_RETRY_DELAY_MS));
-                }
-                Err(pool) => self.record_refusal(peer, pool.refusal_cause()),
+            let Err(shortage) = self.acquire(listener) else {
+                self.on_tcp_accepted(listener, socket, peer);
+                continue;
+            };
+            if let Some((address, cause)) = self.must_give_way(listener, &socket, peer)
+                && let Some(next) = self.accept_socket(listener)
+            {
+                let detail = "closed to let others be accepted; the address has many connections \
+                              that have not logged in";
+                let refusal = Refusal::before_connect(cause, &detail);
+                self.shared.metrics.refusals.record(address, refusal, now);
+                self.acceptor.state(listener).waiting = Some(next);
+                continue;
             }
+            let retry_at = match shortage {
+                Shortage::Rate { ready_at } => ready_at,
+                Shortage::Room(pool) if request_shedding(self.shared, pool) => {
+                    now.plus_millis(SHED_RETRY_DELAY_MS)
+                }
+                Shortage::Room(pool) => {
+                    self.record_refusal(peer, pool.refusal_cause());
+                    continue;
+                }
+            };
+            let state = self.acceptor.state(listener);
+            state.waiting = Some((socket, peer));
+            state.blocked_since.get_or_insert(now);
+            return self.schedule_accept(listener, retry_at);
         }
         self.schedule_accept(listener, now.plus_millis(1));
     }
 
     /// Returns `None` if the queue is empty, or a timer has been set to try again.
     fn next_connection(&mut self, listener: usize) -> Option<(TcpStream, SocketAddr)> {
-        let now = self.turn.now();
-        let listeners = &self.shared.listeners;
         let state = self.acceptor.state(listener);
+        if self.shared.listeners.tcp_socket(listener).is_none() {
+            state.waiting = None;
+        }
         if state.waiting.is_some() {
             // Until the timer fires, so that a flood cannot multiply the requests to shed.
             return state.waiting.take_if(|_| !state.is_retry_scheduled);
         }
-        let rate = listeners[listener].config().common.max_connect_rate;
-        if let Some(ready_at) = state.throttled_until(rate, now) {
-            self.schedule_accept(listener, ready_at);
-            return None;
+        let accepted = self.accept_socket(listener);
+        if accepted.is_none() {
+            self.acceptor.state(listener).blocked_since = None;
         }
+        accepted
+    }
+
+    /// Takes the next connection from the kernel's queue.
+    fn accept_socket(&mut self, listener: usize) -> Option<(TcpStream, SocketAddr)> {
+        let now = self.turn.now();
+        let listeners = &self.shared.listeners;
         let result = listeners.tcp_socket(listener).as_ref()?.accept();
         match result {
-            Ok(accepted) => {
-                if let Some(rate_limiter) = &mut state.rate_limiter {
-                    rate_limiter.take(1);
-                }
-                Some(accepted)
-            }
+            Ok(accepted) => Some(accepted),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
             // The client aborted or the system is out of resources. Neither is fatal to the
             // existing connections.
@@ -210,6 +259,55 @@ impl AcceptHandler<'_> {
         let listener = &self.shared.listeners[listener];
         let is_client_address = !listener.config().common.proxy_protocol;
         is_client_address && listener.addresses().is_full(peer.ip())
+    }
+
+    /// Returns the client's address and the limit that it exhausts, if a connection that has to wait
+    /// may no longer hold up the queue.
+    fn must_give_way(
+        &mut self,
+        index: usize,
+        socket: &TcpStream,
+        peer: SocketAddr,
+    ) -> Option<(IpAddr, RefusalCause)> {
+        let blocked_since = self.acceptor.state(index).blocked_since?;
+        if self.turn.now() < blocked_since.plus_millis(MAX_BLOCKED_MS) {
+            return None;
+        }
+        let shared = self.shared;
+        let config = shared.listeners[index].config();
+        let address = if config.common.proxy_protocol {
+            peek_proxy_source(socket).unwrap_or(peer).ip()
+        } else {
+            peer.ip()
+        };
+        let listener_pool = Pool::Listener(index as u16);
+        for pool in [listener_pool, Pool::Descriptors] {
+            if is_short(shared, pool) && shared.occupancy.is_among_largest(pool, address) {
+                return Some((address, pool.refusal_cause()));
+            }
+        }
+        // A fleet behind one address may use the whole rate, as long as its clients log in.
+        let rate = config.common.max_connect_rate?;
+        let allowance = rate.get().saturating_mul(MAX_PENDING_SECONDS) as usize;
+        let pending = shared.occupancy.sheddable_usage(listener_pool, address);
+        (pending >= allowance).then_some((address, RefusalCause::AddressLimit))
+    }
+
+    /// Acquires room for a connection, and charges it to the listener's rate.
+    fn acquire(&mut self, index: usize) -> Result<(), Shortage> {
+        let now = self.turn.now();
+        let rate = self.shared.listeners[index]
+            .config()
+            .common
+            .max_connect_rate;
+        if let Some(ready_at) = self.acceptor.state(index).throttled_until(rate, now) {
+            return Err(Shortage::Rate { ready_at });
+        }
+        self.acquire_room(index).map_err(Shortage::Room)?;
+        if let Some(rate_limiter) = &mut self.acceptor.state(index).rate_limiter {
+            rate_limiter.take(1);
+        }
+        Ok(())
     }
 
     /// Acquires a descriptor if the listener has room, or returns the pool that is full. Sheds a

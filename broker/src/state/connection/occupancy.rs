@@ -117,6 +117,13 @@ impl Occupant {
     }
 }
 
+fn address_holder(address: IpAddr) -> u64 {
+    match network(address) {
+        IpAddr::V4(address) => content_hash(&address.octets()),
+        IpAddr::V6(address) => content_hash(&address.octets()),
+    }
+}
+
 impl Default for Occupancy {
     fn default() -> Self {
         Self(Mutex::new(Ledgers {
@@ -137,10 +144,7 @@ impl Occupancy {
         address: IpAddr,
         now: MonotonicTime,
     ) -> Registration {
-        let holder = match network(address) {
-            IpAddr::V4(address) => content_hash(&address.octets()),
-            IpAddr::V6(address) => content_hash(&address.octets()),
-        };
+        let holder = address_holder(address);
         let mut ledgers = self.0.lock();
         let id = ledgers.next_id(holder, occupant);
         ledgers.sheddable.insert(id, occupant, now);
@@ -157,6 +161,21 @@ impl Occupancy {
         let ledgers = self.0.lock();
         let mut displaced = ledgers.displaced.values();
         ledgers.sheddable.total(pool) > 0 || displaced.any(|(victim, _)| victim.is_in(pool))
+    }
+
+    /// How much of the pool the sheddable connections of `address` use.
+    pub(crate) fn sheddable_usage(&self, pool: Pool, address: IpAddr) -> usize {
+        self.0.lock().sheddable.usage(pool, address_holder(address))
+    }
+
+    /// Whether `address` has several sheddable connections, and is among those that `to_shed` takes
+    /// from.
+    pub(crate) fn is_among_largest(&self, pool: Pool, address: IpAddr) -> bool {
+        let ledgers = self.0.lock();
+        let ledger = &ledgers.sheddable;
+        let largest = ledger.ranking(pool).next().map_or(0, |(_, usage)| usage);
+        let usage = ledger.usage(pool, address_holder(address));
+        usage > 1 && 2 * usage > largest
     }
 
     /// Up to `count` connections to shed: the older half of those of the largest addresses, as far

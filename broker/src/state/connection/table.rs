@@ -842,6 +842,7 @@ impl Connections {
         if is_closing {
             return None;
         }
+        let previous_peer = connection.peer;
         let fresh = match &mut connection.layers {
             None => &raw[..filled],
             Some(layers) => {
@@ -862,6 +863,13 @@ impl Connections {
                 decoded
             }
         };
+        // Until its PROXY header arrived, the connection counted for the proxy's address.
+        if connection.peer != previous_peer && connection.is_sheddable() {
+            let occupant = connection.occupant(turn.reactor());
+            let address = connection.peer.ip();
+            let registration = self.occupancy.add_sheddable(occupant, address, turn.now());
+            connection.registration = Some(registration);
+        }
         connection.is_half_closed |= connection.has_closed_layer();
         let mut remainder = mem::take(&mut connection.input);
         let bytes = if remainder.is_empty() {

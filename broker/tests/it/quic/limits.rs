@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 use quinn::{TransportConfig, VarInt};
 use quorate_conf::HumanDuration;
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::Connect;
+use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::QuicFixture;
+use super::{QuicFixture, open_stream};
 use crate::support::{Client, SHORT_TIMEOUT, message, wait_until};
 
 #[test]
@@ -97,21 +98,34 @@ fn max_connections_is_enforced() {
     });
     let first = fixture.client(Version::V5, "one");
     let second = fixture.client(Version::V5, "two");
+    // These fill the reserve for logins. 0x10 is the first byte of a CONNECT.
+    let mut reserve = [(); 4].map(|()| {
+        let connection = fixture.open();
+        let (_, client) = open_stream(&connection);
+        (connection, client)
+    });
+    for (_, client) in &mut reserve {
+        client.send_bytes(&[0x10]);
+    }
     let refusal = fixture.try_open(&["mqtt"], TransportConfig::default());
-    let refusal = refusal.err().expect("third connection should be refused");
+    let refusal = refusal.err().expect("further connection should be refused");
     assert!(refusal.contains("refused"), "{refusal}");
-    drop(second);
-    // The broker notices the closed connection asynchronously.
-    let deadline = Instant::now() + Duration::from_secs(20);
-    let third = loop {
-        match fixture.try_open(&["mqtt"], TransportConfig::default()) {
-            Ok(third) => break third,
-            Err(refusal) => assert!(Instant::now() < deadline, "{refusal}"),
-        }
+    drop(reserve);
+    // The broker notices closed connections asynchronously.
+    wait_until(|| fixture.broker.connection_count() == 2);
+    let try_log_in = || {
+        let connection = fixture
+            .try_open(&["mqtt"], TransportConfig::default())
+            .ok()?;
+        let (_, mut client) = open_stream(&connection);
+        client.send(&Packet::Connect(Connect::new(Version::V5, "three")));
+        let connack = client.try_receive()?;
+        let reason = connack.as_connack().reason;
+        Some(reason)
     };
-    third
-        .connect(&Connect::new(Version::V5, "three"))
-        .expect_nothing_pending();
+    wait_until(|| try_log_in() == Some(ReasonCode::ServerBusy));
+    drop(second);
+    wait_until(|| try_log_in().is_some_and(|reason| !reason.is_error()));
     drop(first);
 }
 

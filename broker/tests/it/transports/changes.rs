@@ -12,8 +12,8 @@ use quorate_mqtt::version::Version;
 use rustls::version::TLS13;
 
 use crate::support::{
-    QuicClient, TestBroker, TestCa, connect_client, open_client, quic_listener, server_config,
-    stream_listener, tcp_listener,
+    QuicClient, TestBroker, TestCa, connect_client, quic_listener, server_config, stream_listener,
+    tcp_listener,
 };
 
 fn addresses(broker: &TestBroker) -> Vec<SocketAddr> {
@@ -55,7 +55,8 @@ fn listener_keeps_its_clients_and_their_count_when_it_binds_its_port_anew() {
         config.listeners[0].common.max_connections = NonZeroU32::new(2).unwrap();
     });
     let _second = broker.client(Version::V5, "second");
-    open_client(broker.address, Version::V5).expect_closed();
+    let third = Connect::new(Version::V5, "third");
+    broker.expect_refusal(&third, ReasonCode::ServerBusy);
     first.expect_nothing_pending();
 }
 

@@ -188,23 +188,17 @@ fn max_connections_applies_per_listener() {
     let open = |listener_index: usize, id: &str| connect_client(addresses[listener_index], id);
     let _first = open(0, "one");
     let second = open(0, "two");
-    open_client(addresses[0], Version::V5).expect_closed();
+    let extra = Connect::new(Version::V5, "extra");
+    broker.expect_refusal(&extra, ReasonCode::ServerBusy);
     open(1, "three").expect_nothing_pending();
     drop(second);
-    // Once the broker notices the close, the listener accepts a connection again. Until then it
-    // closes new connections, so either write may fail. 0x10 is the first byte of a CONNECT.
+    // Once the broker notices the close, the listener admits a client again.
     wait_until(|| {
         let mut client = open_client(addresses[0], Version::V5);
-        client.stream.write_all(&[0x10]).is_ok() && finish_connect(&mut client)
+        client.send(&Packet::Connect(Connect::new(Version::V5, "four")));
+        let connack = client.try_receive();
+        connack.is_some_and(|connack| !connack.as_connack().reason.is_error())
     });
-}
-
-/// Sends the rest of a CONNECT whose first byte has been written. Returns whether the broker
-/// responds.
-fn finish_connect(client: &mut Client) -> bool {
-    let connect = Packet::Connect(Connect::new(Version::V5, "four"));
-    let bytes = encode_packet(Version::V5, &connect);
-    client.stream.write_all(&bytes[1..]).is_ok() && client.try_receive().is_some()
 }
 
 #[test]
@@ -232,7 +226,7 @@ fn principal_that_has_all_connections_makes_room_for_another() {
         expect_refusal();
 
         // Connections that stay silent do not keep the other principal out either.
-        let silent = [(); 3].map(|()| broker.open_socket(Version::V5));
+        let silent = [(); 5].map(|()| broker.open_socket(Version::V5));
         let mut other = broker.connect(&connect_as(Version::V5, "other", "other", "own"));
         let mut newest = fleet.pop().unwrap();
         newest.expect_disconnect(ReasonCode::QuotaExceeded);
