@@ -276,6 +276,46 @@ fn keys_are_rotated_while_clients_stay_connected() {
 }
 
 #[test]
+fn stricter_token_settings_disconnect_only_the_clients_that_fail_them() {
+    let broker = TestBroker::start();
+    let require = |audience: Option<&str>, issuer: Option<&str>, require_exp: bool| {
+        broker.reconfigure(|config| {
+            config.auth_jwt.secret = Some(Secret::new("secret"));
+            config.auth_jwt.audience = audience.map(str::to_owned);
+            config.auth_jwt.issuer = issuer.map(str::to_owned);
+            config.auth_jwt.require_exp = require_exp;
+        });
+    };
+    require(None, None, false);
+    let log_in = |id: &str, claims: &str| {
+        let token = hs256("secret", &format!(r#"{{"sub":"{id}",{claims}}}"#));
+        broker.connect(&guest(id, &token))
+    };
+    let mut other_audience = log_in("a", r#""iss":"id","aud":"app","exp":4000000000"#);
+    let mut no_issuer = log_in("b", r#""aud":"quorate","exp":4000000000"#);
+    let mut no_expiry = log_in("c", r#""iss":"id","aud":"quorate""#);
+    let mut spared = log_in(
+        "d",
+        r#""iss":"id","aud":["app","quorate"],"exp":4000000000"#,
+    );
+
+    require(Some("quorate"), None, false);
+    other_audience.expect_disconnect(ReasonCode::NotAuthorized);
+    no_issuer.expect_nothing_pending();
+    let mut of_many = log_in(
+        "e",
+        r#""iss":"id","aud":["a","b","c","quorate"],"exp":4000000000"#,
+    );
+    require(Some("quorate"), Some("id"), false);
+    no_issuer.expect_disconnect(ReasonCode::NotAuthorized);
+    no_expiry.expect_nothing_pending();
+    require(Some("quorate"), Some("id"), true);
+    no_expiry.expect_disconnect(ReasonCode::NotAuthorized);
+    spared.expect_nothing_pending();
+    of_many.expect_nothing_pending();
+}
+
+#[test]
 fn backend_is_added_and_replaced_while_the_broker_runs() {
     let broker = TestBroker::start();
     for (result, reason) in [

@@ -98,6 +98,27 @@ fn revoked_intermediate_revokes_what_it_issued() {
 }
 
 #[test]
+fn intermediate_with_the_name_of_its_issuer_can_be_revoked() {
+    let root = Signer::new("root", 1, None);
+    let rollover = Signer::new("root", 2, Some(&root));
+    let client = Signer::new("client", 3, Some(&rollover));
+    let chain = [&client, &rollover, &root];
+    assert!(!is_revoked(&load(&[root.revoke(&[1])], &[&root]), &chain));
+    let lists = [root.revoke(&[2])];
+    let revocations = load(&lists, &[&root]);
+    assert!(is_revoked(&revocations, &chain));
+    let sibling = Signer::new("client", 4, Some(&root));
+    assert!(!is_revoked(&revocations, &[&sibling, &root]));
+
+    let trusted = certificates(&[&root, &rollover]);
+    let error = Revocations::from_lists(&lists, &trusted).unwrap_err();
+    assert!(
+        error.to_string().contains("remove the revoked one"),
+        "{error}"
+    );
+}
+
+#[test]
 fn unusable_lists_are_rejected() {
     let root = Signer::new("root", 1, None);
     let old = Signer::new("issuing", 2, Some(&root));

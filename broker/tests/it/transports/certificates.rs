@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr};
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
@@ -470,6 +471,56 @@ fn removing_a_ca_disconnects_only_its_clients_on_every_transport() {
         client.expect_nothing_pending();
     }
     over_websocket(&kept, "e").client(wss, "e");
+}
+
+#[test]
+fn ca_is_removed_although_its_revocation_list_stays() {
+    let leaked = TestCa::generate();
+    let kept = TestCa::generate();
+    let read = |path: PathBuf| fs::read_to_string(path).unwrap();
+    let pem = |ca: &TestCa| read(ca.file_path("ca.pem"));
+    let bundle = kept.file_path("bundle.pem");
+    fs::write(&bundle, pem(&leaked) + &pem(&kept)).unwrap();
+    let crl = kept.file_path("both.crl");
+    let lists = read(leaked.revoke(&[])) + &read(kept.revoke(&["mallory"]));
+    fs::write(&crl, lists).unwrap();
+    let broker = tls_broker(ListenerTls {
+        client_ca: Some(bundle.clone()),
+        crl: Some(crl),
+        ..requiring_certificates(&kept)
+    });
+    let identity = Some(leaked.issue_client_identity("thief"));
+    let thief = tls_connector(kept.client_config_with(&[&TLS13], identity, &[]));
+    let mut removed = thief.client(broker.address, "thief");
+    let mut spared = certified(&kept, "alice").client(broker.address, "alice");
+
+    fs::write(&bundle, pem(&kept)).unwrap();
+    let error = broker.broker().configurator().reload_files().unwrap_err();
+    removed.expect_disconnect(ReasonCode::NotAuthorized);
+    assert!(error.to_string().contains("remove the list"), "{error}");
+    handshake_error(&broker, &thief);
+    spared.expect_nothing_pending();
+    let error = handshake_error(&broker, &certified(&kept, "mallory"));
+    assert!(error.contains("CertificateRevoked"), "{error}");
+}
+
+#[test]
+fn requiring_certificates_disconnects_only_clients_without_one() {
+    let ca = TestCa::generate();
+    let broker = tls_broker_with_anonymous(ListenerTls {
+        verify: Verify::Optional,
+        ..requiring_certificates(&ca)
+    });
+    let uncertified = tls_connector(ca.client_config_with(&[&TLS13], None, &[]));
+    let mut refused = uncertified.client(broker.address, "refused");
+    let mut spared = certified(&ca, "alice").client(broker.address, "alice");
+
+    broker.reconfigure(|config| {
+        config.listeners = vec![stream_listener(Some(requiring_certificates(&ca)), None)];
+        config.auth.allow_anonymous = Some(true);
+    });
+    refused.expect_disconnect(ReasonCode::NotAuthorized);
+    spared.expect_nothing_pending();
 }
 
 #[test]
