@@ -12,7 +12,7 @@ use x509_parser::oid_registry::OID_X509_COMMON_NAME;
 use x509_parser::x509::AttributeTypeAndValue;
 
 use super::expiry::timestamp;
-use super::revocation::CertificateId;
+use super::revocation::ChainLink;
 
 /// The names in a client certificate that was verified against a CA the operator trusts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub struct ClientNames {
     /// The next expiry of a CA that came with it. The client may not need that CA.
     pub(crate) ca_expires: Option<Timestamp>,
     /// For checks against later revocation lists. Empty if a proxy verified the certificate.
-    pub(crate) chain: Box<[CertificateId]>,
+    pub(crate) chain: Box<[ChainLink]>,
     /// What a QUIC client has presented. Over TCP, the TLS layer keeps that.
     pub(crate) quic_certificates: Vec<CertificateDer<'static>>,
     /// How many certificates it has presented.
@@ -59,7 +59,7 @@ impl ClientNames {
     pub(crate) fn from_chain(chain: &[CertificateDer<'_>], started: UnixTime) -> Option<Self> {
         let (end_entity, intermediates) = chain.split_first()?;
         let mut names = Self::from_certificate(end_entity);
-        names.chain = CertificateId::of_chain(end_entity, intermediates);
+        names.chain = ChainLink::of_chain(end_entity, intermediates);
         names.certificate_count = chain.len();
         // Devices often still send a CA that has expired, which cannot be in the verified path.
         let started = Timestamp::new(started.as_secs().saturating_mul(1_000));

@@ -5,53 +5,74 @@
 
 use std::collections::BTreeSet;
 
-use quorate_outbound::x509_v1::{V1Certificate, name_content};
+use quorate_outbound::x509_v1::{V1Certificate, has_signed, name_content};
 use ring::digest::{SHA256, digest};
-use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, SubjectPublicKeyInfoDer};
 use webpki::EndEntityCert;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::oid_registry::OID_X509_EXT_ISSUER_DISTRIBUTION_POINT;
 use x509_parser::revocation_list::CertificateRevocationList;
 use x509_parser::x509::X509Name;
 
+use super::authorities::is_self_issued;
 use super::error::CrlError;
 use super::expiry::Expiry;
 
 /// Hashes of a certificate's issuer and serial number, which identify it (RFC 5280, 4.1.2.2). A
 /// collision can only revoke too much; with 10^5 entries and 10^8 clients, its chance is 10^-6.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct CertificateId {
+struct CertificateId {
     issuer: u64,
     serial: u64,
 }
 
-impl CertificateId {
-    /// The IDs of a client's certificate and of the intermediates that it presented.
+/// A certificate that a client has presented.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ChainLink {
+    id: CertificateId,
+    /// The key hash of a CA that has its issuer's name: a root, or a certificate by which a CA
+    /// changes its key. Telling them apart by their signatures would add to each handshake's work.
+    self_issued_key: Option<u64>,
+}
+
+impl ChainLink {
+    /// A client's certificate and the intermediates that it presented.
     pub(super) fn of_chain(
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
     ) -> Box<[Self]> {
-        let mut ids = Vec::with_capacity(1 + intermediates.len());
+        let mut links = Vec::with_capacity(1 + intermediates.len());
         // Verification uses the same parsers, so what they reject is not in the verified path.
         if let Ok(certificate) = EndEntityCert::try_from(end_entity) {
-            ids.push(Self::of(&certificate));
+            links.push(Self {
+                id: CertificateId::of(&certificate),
+                self_issued_key: None,
+            });
         } else if let Some(certificate) = V1Certificate::parse(end_entity) {
-            ids.push(Self {
+            let id = CertificateId {
                 issuer: hash(certificate.issuer()),
                 serial: hash(certificate.serial()),
+            };
+            links.push(Self {
+                id,
+                self_issued_key: None,
             });
         }
         for der in intermediates {
-            // A root cannot be revoked, and simple CAs reuse its serial number for a client.
-            if let Ok(certificate) = EndEntityCert::try_from(der)
-                && certificate.issuer() != certificate.subject()
-            {
-                ids.push(Self::of(&certificate));
+            if let Ok(certificate) = EndEntityCert::try_from(der) {
+                let is_self_issued = certificate.issuer() == certificate.subject();
+                let key = || hash(certificate.subject_public_key_info().as_ref());
+                links.push(Self {
+                    id: CertificateId::of(&certificate),
+                    self_issued_key: is_self_issued.then(key),
+                });
             }
         }
-        ids.into_boxed_slice()
+        links.into_boxed_slice()
     }
+}
 
+impl CertificateId {
     fn of(certificate: &EndEntityCert<'_>) -> Self {
         Self {
             issuer: hash(certificate.issuer()),
@@ -68,6 +89,9 @@ pub(super) struct Revocations {
     /// The name hashes of the revoked CAs in `client_ca`. Clients need not present those, so their
     /// chains can lack the revoked certificate itself.
     issuers: BTreeSet<u64>,
+    /// The key hashes of the roots in `client_ca`. A root cannot be revoked, and simple CAs reuse
+    /// its serial number for a client.
+    root_keys: BTreeSet<u64>,
 }
 
 impl Revocations {
@@ -100,26 +124,38 @@ impl Revocations {
             }
         }
         revocations.certificates.sort_unstable();
+        let roots = cas.iter().filter(|ca| is_root(ca, &cas));
+        revocations.root_keys = roots.map(|root| hash(root.public_key().raw)).collect();
         revocations.revoke_issuers(&cas)?;
         let expiry = expiries.into_iter().min_by_key(|expiry| expiry.expires);
         Ok((revocations, expiry))
     }
 
-    pub(super) fn contains_any(&self, chain: &[CertificateId]) -> bool {
-        chain.iter().any(|id| self.contains(*id))
+    pub(super) fn contains_any(&self, chain: &[ChainLink]) -> bool {
+        chain.iter().any(|link| self.contains(*link))
     }
 
-    fn contains(&self, id: CertificateId) -> bool {
+    fn contains(&self, link: ChainLink) -> bool {
+        if link
+            .self_issued_key
+            .is_some_and(|key| self.root_keys.contains(&key))
+        {
+            return false;
+        }
+        let id = link.id;
         self.issuers.contains(&id.issuer) || self.certificates.binary_search(&id).is_ok()
     }
 
     fn contains_ca(&self, ca: &X509Certificate<'_>) -> bool {
-        let is_root = ca.issuer().as_raw() == ca.subject().as_raw();
         let id = CertificateId {
             issuer: name_hash(ca.issuer()),
             serial: hash(ca.raw_serial()),
         };
-        !is_root && self.contains(id)
+        let self_issued_key = is_self_issued(ca).then(|| hash(ca.public_key().raw));
+        self.contains(ChainLink {
+            id,
+            self_issued_key,
+        })
     }
 
     /// Adds the revoked ones of `cas` to `issuers`, and then those that they have issued.
@@ -141,6 +177,23 @@ impl Revocations {
         }
         Ok(())
     }
+}
+
+/// Whether `ca` is self-issued, and no other key in `cas` has signed it. Its own signature need not
+/// verify, because old roots use algorithms that are not supported.
+fn is_root(ca: &X509Certificate<'_>, cas: &[X509Certificate<'_>]) -> bool {
+    if !is_self_issued(ca) {
+        return false;
+    }
+    let algorithms = quorate_outbound::provider().signature_verification_algorithms;
+    let message: &[u8] = ca.tbs_certificate.as_ref();
+    let signature: &[u8] = &ca.signature_value.data;
+    let is_signer = |signer: &X509Certificate<'_>| {
+        let key = SubjectPublicKeyInfoDer::from(signer.public_key().raw);
+        signer.subject().as_raw() == ca.issuer().as_raw()
+            && has_signed(&key, algorithms.all, message, signature)
+    };
+    is_signer(ca) || !cas.iter().any(is_signer)
 }
 
 fn check_signature(

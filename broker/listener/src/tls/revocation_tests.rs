@@ -61,7 +61,7 @@ fn load(lists: &[CertificateRevocationListDer<'_>], cas: &[&Signer]) -> Revocati
 
 fn is_revoked(revocations: &Revocations, chain: &[&Signer]) -> bool {
     let chain = certificates(chain);
-    revocations.contains_any(&CertificateId::of_chain(&chain[0], &chain[1..]))
+    revocations.contains_any(&ChainLink::of_chain(&chain[0], &chain[1..]))
 }
 
 #[test]

@@ -13,7 +13,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::authorities::Authorities;
 use super::error::ChainRefusal;
-use super::revocation::{CertificateId, Revocations};
+use super::revocation::{ChainLink, Revocations};
 
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
@@ -46,7 +46,7 @@ impl ClientCertVerifier for ClientVerifier {
         }
         check_chain_limits(end_entity, intermediates)?;
         self.authorities.verify(end_entity, intermediates, now)?;
-        let chain = CertificateId::of_chain(end_entity, intermediates);
+        let chain = ChainLink::of_chain(end_entity, intermediates);
         if self.revocations.read().contains_any(&chain) {
             return Err(CertificateError::Revoked.into());
         }
