@@ -264,7 +264,7 @@ impl Configurator {
     /// Reads all certificates, revocation lists and keys again. Connected clients are affected only
     /// if their certificate is now revoked, or its CA or their token's key is gone. A listener or
     /// authenticator with a file that fails to load keeps its current ones, and the first such error
-    /// is returned.
+    /// is returned. Unusable revocation lists do not hold up the removal of a CA.
     pub fn reload_files(&self) -> Result<(), StartError> {
         let turn = self.quic_listeners.lock();
         let Some(quic) = turn.as_ref() else {
@@ -272,8 +272,12 @@ impl Configurator {
         };
         let mut errors = Vec::new();
         for (index, listener) in self.shared.listeners.open() {
-            let loaded = load_tls(listener, &listener.config());
-            errors.extend(loaded.and_then(|tls| self.set_tls(index, tls, quic)).err());
+            let settings = listener.config();
+            let loaded = load_tls(listener, &settings).unwrap_or_else(|error| {
+                errors.push(error);
+                load_ca_removal(listener, &settings)
+            });
+            errors.extend(self.set_tls(index, loaded, quic).err());
         }
         let authenticator = &self.shared.authenticator;
         let old_keys = authenticator.jwt_keys();
@@ -584,6 +588,11 @@ fn load_tls(
         Ok(loaded) => Ok(Some(Box::new(loaded))),
         Err(error) => Err(ListenerError::certificates(settings, error)),
     }
+}
+
+fn load_ca_removal(listener: &Listener, settings: &Settings) -> Option<Box<LoadedTls>> {
+    let files = settings.tls.as_ref()?;
+    listener.tls()?.load_ca_removal(files).map(Box::new)
 }
 
 fn is_quic(settings: &Settings) -> bool {

@@ -40,11 +40,12 @@ pub enum CertificateError {
 pub enum CrlError {
     #[error("expected `-----BEGIN X509 CRL-----` sections, or one list in DER")]
     Malformed,
-    #[error("its issuer {0} is not in client_ca; add the certificate of that CA")]
+    #[error("its issuer {0} is not in client_ca; remove the list, or add that CA if you trust it")]
     UnknownIssuer(String),
     #[error(
-        "its signature is not that of {0} in client_ca, or its algorithm is not supported; use \
-         the one that the CA signs certificates with"
+        "its signature is not that of {0} in client_ca, or its algorithm is not supported; \
+         remove the list if its CA has been replaced, or else use the algorithm that the CA signs \
+         certificates with"
     )]
     Signature(String),
     #[error(

@@ -66,6 +66,24 @@ impl ReloadableTls {
         load(config, self.has_websocket, &self.revocations, &self.clock)
     }
 
+    /// For when [`Self::load_from_files`] fails. If only the revocation lists are unusable and a CA
+    /// has been removed, returns the other files with the lists in force. Removing a CA makes its
+    /// list unusable, which must not keep that CA trusted.
+    pub fn load_ca_removal(&self, config: &ListenerTls) -> Option<LoadedTls> {
+        let without_lists = ListenerTls {
+            crl: None,
+            ..config.clone()
+        };
+        let mut loaded = self.load_from_files(&without_lists).ok()?;
+        if !self.would_lose_ca(&loaded) {
+            return None;
+        }
+        loaded.revocations = Revocations::clone(&self.revocations.read());
+        let of_lists = self.expiries().into_iter().filter(|(key, _)| *key == "crl");
+        loaded.expiries.extend(of_lists);
+        Some(loaded)
+    }
+
     pub fn would_lose_ca(&self, loaded: &LoadedTls) -> bool {
         !loaded.authorities.include(&self.authorities.lock())
     }

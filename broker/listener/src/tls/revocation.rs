@@ -82,7 +82,7 @@ impl CertificateId {
 }
 
 /// What the lists of one listener revoke.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Revocations {
     /// Sorted.
     certificates: Vec<CertificateId>,
