@@ -161,6 +161,17 @@ impl Authenticator {
         old.is_some_and(|old| !new.has_steps_of(old))
     }
 
+    /// Whether the listener accepts tokens, and `new` would end the logins of some by their claims.
+    pub fn would_demand_more(&self, listener: usize, new: &JwtConfig) -> bool {
+        let is_stricter = self
+            .workers
+            .jwt()
+            .is_some_and(|jwt| jwt.demands_less_than(new));
+        let chains = self.chains.read();
+        let chain = chains.get(&listener);
+        is_stricter && chain.is_some_and(|chain| chain.has_step(AuthMethod::Jwt))
+    }
+
     pub fn remove_chain(&self, listener: usize) {
         self.chains.write().remove(&listener);
     }
@@ -202,7 +213,7 @@ impl Authenticator {
     }
 
     /// Whether the listener still has the authenticator that has admitted a client, and that still
-    /// has the key. A section that has failed to load ends no login: it is tried again.
+    /// accepts its token. A section that has failed to load ends no login: it is tried again.
     pub fn upholds(&self, listener: usize, method: &Method, voucher: Option<Voucher>) -> bool {
         let step = match method {
             Method::Password(_) => AuthMethod::Password,
@@ -211,10 +222,10 @@ impl Authenticator {
             Method::Http(_) if voucher == Some(Voucher::Postgres) => AuthMethod::Postgres,
             Method::Http(_) => AuthMethod::Http,
         };
-        if step == AuthMethod::Jwt
+        if let Method::Jwt(grant) = method
             && let Some(voucher) = voucher
             && let Some(jwt) = self.workers.jwt()
-            && !jwt.upholds(voucher)
+            && !jwt.upholds(grant, voucher)
         {
             return false;
         }
@@ -223,7 +234,7 @@ impl Authenticator {
         chain.is_none_or(|chain| chain.has_step(step))
     }
 
-    /// The JWT keys in force. When they change, [`Self::upholds`] must be asked again.
+    /// The JWT keys and demands in force. When they change, [`Self::upholds`] must be asked again.
     pub fn jwt_keys(&self) -> JwtKeys {
         let jwt = self.workers.jwt();
         jwt.map_or_else(JwtKeys::default, |jwt| jwt.keys())

@@ -50,7 +50,7 @@ mod workers;
 pub use authenticator::{Authenticator, Progress, Sections};
 pub use chain::Chain;
 pub use error::{Refusal, SetupError};
-pub use jwt::JwtKeys;
+pub use jwt::{JwtKeys, TokenParties};
 pub use login::{Certificate, Login, Verdict, Voucher};
 pub use recheck::Watch;
 pub use tenancy::Tenancy;

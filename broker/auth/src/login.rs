@@ -7,6 +7,7 @@ use quorate_model::ids::Timestamp;
 use quorate_model::session::client_id::ClientId;
 
 use crate::error::Refusal;
+use crate::jwt::TokenParties;
 use crate::tenancy::Tenancy;
 
 /// A principal's name is qualified with its tenant. `Ok(None)` admits the client as anonymous, in
@@ -17,9 +18,9 @@ pub type Verdict = Result<Option<Box<Principal>>, Refusal>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Voucher {
     /// The fingerprint of a JWT key in the configuration.
-    Key([u8; 8]),
+    Key([u8; 8], TokenParties),
     /// The fingerprint of a key from `auth.jwt.jwks_url`.
-    FetchedKey([u8; 8]),
+    FetchedKey([u8; 8], TokenParties),
     Http,
     Postgres,
 }

@@ -147,6 +147,9 @@ impl RevocationHandler<'_> {
         } else if certificate == CertificateState::Revoked {
             tracing::debug!("disconnecting client: its certificate has been revoked");
             sessions.disconnect(session, ReasonCode::NotAuthorized, connections, self.turn);
+        } else if certificate == CertificateState::Missing {
+            tracing::debug!("disconnecting client: its listener now requires a certificate");
+            sessions.disconnect(session, ReasonCode::NotAuthorized, connections, self.turn);
         }
         authorization::refresh(session, sessions, connections, self.shared, self.turn);
     }

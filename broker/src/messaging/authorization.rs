@@ -101,8 +101,10 @@ pub(crate) fn is_banned(
 /// What has become of a client's certificate since it was last verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CertificateState {
-    /// Also if there is none.
+    /// Also if there is none, and none is required.
     Valid,
+    /// The listener has come to require one since the handshake.
+    Missing,
     Revoked,
     /// The listener has lost a CA, which may not be the client's.
     Doubtful,
@@ -117,7 +119,13 @@ pub(crate) fn certificate_state(
         return CertificateState::Valid;
     };
     let Some((tls, names)) = certificate(shared, connection) else {
-        return CertificateState::Valid;
+        let listener = usize::from(connection.anonymous_identity().listener);
+        let tls = shared.listeners[listener].tls();
+        return if tls.is_some_and(ReloadableTls::requires_certificate) {
+            CertificateState::Missing
+        } else {
+            CertificateState::Valid
+        };
     };
     if tls.is_revoked(names) {
         CertificateState::Revoked

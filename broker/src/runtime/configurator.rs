@@ -210,12 +210,18 @@ impl Configurator {
                 Some(new) if new.common.tenant != old.common.tenant => {
                     "changes its tenant, which disconnects the clients that it no longer admits"
                 }
+                Some(new) if requires_certificate(new) && !requires_certificate(&old) => {
+                    "requires a certificate, which disconnects the clients without one"
+                }
                 Some(_) if was_public && !is_public => "disconnects and refuses anonymous clients",
                 Some(new) if authenticator.would_lose_step(index, &config.chain(new)) => {
                     "loses an authenticator, which disconnects the clients that it admitted"
                 }
                 Some(new) if loses_ca(listener, new) => {
                     "loses a CA, which disconnects the clients with its certificates"
+                }
+                Some(_) if authenticator.would_demand_more(index, &config.auth_jwt) => {
+                    "checks tokens more strictly, which disconnects the clients whose tokens fail"
                 }
                 Some(_) => continue,
             };
@@ -549,9 +555,8 @@ impl Configurator {
         let settings = self.shared.listeners[index].config();
         let chain = config.chain(&settings);
         let address = settings.common.bind;
-        let tls = settings.tls.as_ref();
-        let is_restricted = address.ip().to_canonical().is_loopback()
-            || tls.is_some_and(|tls| tls.verify == Verify::Required);
+        let is_restricted =
+            address.ip().to_canonical().is_loopback() || requires_certificate(&settings);
         let is_public = !is_restricted && chain.allows_anonymous(&self.shared.policy.get());
         let has_changed = self.shared.authenticator.set_chain(index, chain);
         if has_changed && is_public {
@@ -593,6 +598,11 @@ fn load_tls(
 fn load_ca_removal(listener: &Listener, settings: &Settings) -> Option<Box<LoadedTls>> {
     let files = settings.tls.as_ref()?;
     listener.tls()?.load_ca_removal(files).map(Box::new)
+}
+
+fn requires_certificate(settings: &Settings) -> bool {
+    let tls = settings.tls.as_ref();
+    tls.is_some_and(|tls| tls.verify == Verify::Required)
 }
 
 fn is_quic(settings: &Settings) -> bool {

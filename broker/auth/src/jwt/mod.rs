@@ -2,6 +2,7 @@
 
 mod key_set;
 mod keys;
+mod parties;
 #[cfg(test)]
 mod tests;
 
@@ -15,6 +16,7 @@ use http::{Request, StatusCode, Uri};
 use key_set::{Fingerprint, KeySet, Keys};
 pub(crate) use keys::{Key, parse_key_set};
 use parking_lot::Mutex;
+pub use parties::TokenParties;
 use quorate_conf::{JwtConfig, TokenField, resolve_secret};
 use quorate_model::access::{Grant, Method, Principal, Tenants, UserName};
 use quorate_model::ids::{TenantId, Timestamp};
@@ -52,14 +54,17 @@ pub(crate) struct Jwt {
     key_server: Option<(Server, Uri)>,
 }
 
-/// A snapshot of the fingerprints of a verifier's keys. If two snapshots differ, the verifier must
-/// be asked again whether it upholds each login.
+/// A snapshot of the fingerprints of a verifier's keys, and of what it demands of tokens. If two
+/// snapshots differ, the verifier must be asked again whether it upholds each login.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct JwtKeys {
     configured: Vec<Fingerprint>,
     has_key_server: bool,
     /// `None` until the first fetch.
     fetched: Option<BTreeSet<Fingerprint>>,
+    issuer: Option<String>,
+    audience: Option<String>,
+    requires_exp: bool,
 }
 
 pub(crate) struct Verified {
@@ -192,16 +197,32 @@ impl Jwt {
             configured: self.configured_keys.fingerprints.clone(),
             has_key_server: self.key_server.is_some(),
             fetched: self.fetched_keys.lock().upheld(),
+            issuer: self.config.issuer.clone(),
+            audience: self.config.audience.clone(),
+            requires_exp: self.config.require_exp,
         }
     }
 
-    /// Whether the key that has admitted a client is still in force.
-    pub(crate) fn upholds(&self, voucher: Voucher) -> bool {
-        let (Voucher::Key(key) | Voucher::FetchedKey(key)) = voucher else {
+    /// Whether `new` demands an issuer, an audience or an expiry that this verifier does not.
+    pub(crate) fn demands_less_than(&self, new: &JwtConfig) -> bool {
+        let old = &self.config;
+        let has_new_issuer = new.issuer.is_some() && new.issuer != old.issuer;
+        let has_new_audience = new.audience.is_some() && new.audience != old.audience;
+        has_new_issuer || has_new_audience || (new.require_exp && !old.require_exp)
+    }
+
+    /// Whether the key that has admitted a client is still in force, and its token has the issuer,
+    /// audience and expiry that are now required.
+    pub(crate) fn upholds(&self, grant: &Grant, voucher: Voucher) -> bool {
+        let (Voucher::Key(key, parties) | Voucher::FetchedKey(key, parties)) = voucher else {
             return false;
         };
+        let lacks_expiry = self.config.require_exp && grant.expires.is_none();
+        if lacks_expiry || !parties.satisfy(&self.config) {
+            return false;
+        }
         let fetched = self.fetched_keys.lock();
-        let awaits_key_set = matches!(voucher, Voucher::FetchedKey(_))
+        let awaits_key_set = matches!(voucher, Voucher::FetchedKey(..))
             && self.key_server.is_some()
             && !fetched.is_fetched();
         awaits_key_set || self.configured_keys.fingerprints.contains(&key) || fetched.upholds(key)
@@ -282,10 +303,12 @@ impl Jwt {
             Err(TokenError::UnknownKey) if self.key_server.is_none() => Err(WRONG_SIGNATURE),
             result => result,
         }?;
-        let principal = self.check_claims(&token.claims()?, login, now);
+        let claims = token.claims()?;
+        let principal = self.check_claims(&claims, login, now);
+        let parties = TokenParties::new(&claims, &self.config);
         let voucher = match signer.checked_sub(configured.keys.len()) {
-            None => Voucher::Key(configured.fingerprints[signer]),
-            Some(position) => Voucher::FetchedKey(fetched.fingerprints[position]),
+            None => Voucher::Key(configured.fingerprints[signer], parties),
+            Some(position) => Voucher::FetchedKey(fetched.fingerprints[position], parties),
         };
         Ok(Verified {
             principal: principal.map_err(TokenError::Invalid)?,

@@ -35,6 +35,7 @@ const TLS_1_3_ONLY: &[&SupportedProtocolVersion] = &[&TLS13];
 pub struct LoadedTls {
     pub(super) server: Arc<ServerConfig>,
     pub(super) authorities: Arc<Authorities>,
+    pub(super) requires_certificate: bool,
     pub(super) revocations: Revocations,
     /// What expires first in each file, by the key that names the file.
     pub(super) expiries: Vec<(&'static str, Expiry)>,
@@ -106,6 +107,7 @@ pub(super) fn load(
     Ok(LoadedTls {
         server: Arc::new(tls),
         authorities,
+        requires_certificate: config.verify == Verify::Required,
         revocations,
         expiries,
     })

@@ -1,7 +1,7 @@
 //! A listener's TLS configuration, which can be reloaded from its files while the listener runs.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use quorate_conf::ListenerTls;
@@ -26,6 +26,7 @@ pub struct ReloadableTls {
     /// The rustls configuration built from the listener's settings and the contents of its files.
     current: Mutex<Arc<ServerConfig>>,
     authorities: Mutex<Arc<Authorities>>,
+    requires_certificate: AtomicBool,
     /// How often `authorities` have lost a CA. Wraps around.
     ca_removals: AtomicU16,
     /// How often they have lost or gained one. Wraps around.
@@ -48,6 +49,7 @@ impl ReloadableTls {
             clock,
             current: Mutex::new(loaded.server),
             authorities: Mutex::new(loaded.authorities),
+            requires_certificate: AtomicBool::new(loaded.requires_certificate),
             ca_removals: AtomicU16::new(0),
             ca_changes: AtomicU16::new(0),
             revocations,
@@ -88,14 +90,18 @@ impl ReloadableTls {
         !loaded.authorities.include(&self.authorities.lock())
     }
 
-    /// Returns whether the revocations or the CAs have changed, so that connected clients must be
-    /// checked.
+    /// Returns whether the revocations or the CAs have changed, or a certificate has become
+    /// required, so that connected clients must be checked.
     pub fn replace(&self, loaded: LoadedTls) -> bool {
         let has_lost_ca = self.would_lose_ca(&loaded);
         let has_gained_ca = !self.authorities.lock().include(&loaded.authorities);
         let has_changed = *self.revocations.read() != loaded.revocations;
         *self.revocations.write() = loaded.revocations;
         *self.authorities.lock() = loaded.authorities;
+        let is_required = loaded.requires_certificate;
+        let was_required = self
+            .requires_certificate
+            .swap(is_required, Ordering::AcqRel);
         *self.current.lock() = loaded.server;
         // Last, so that whoever reads the new count then gets the new configuration.
         if has_lost_ca {
@@ -105,7 +111,12 @@ impl ReloadableTls {
             self.ca_changes.fetch_add(1, Ordering::Release);
         }
         *self.expiries.lock() = loaded.expiries;
-        has_changed || has_lost_ca || has_gained_ca
+        let is_stricter = is_required && !was_required;
+        has_changed || has_lost_ca || has_gained_ca || is_stricter
+    }
+
+    pub fn requires_certificate(&self) -> bool {
+        self.requires_certificate.load(Ordering::Acquire)
     }
 
     /// When this changes, the certificates that were accepted before must be verified again.

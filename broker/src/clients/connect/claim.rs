@@ -172,6 +172,9 @@ impl ClaimHandler<'_> {
         if certificate == CertificateState::Revoked {
             return refuse("the certificate has been revoked");
         }
+        if certificate == CertificateState::Missing {
+            return refuse("the listener now requires a certificate");
+        }
         if !authorization::confirm_certificate(shared, self.connections, key) {
             return refuse("the certificate has expired, or the listener no longer trusts its CA");
         }
