@@ -268,6 +268,7 @@ mod tests {
             "postgres://u@a/db?password=hunter2",
             "https://a/hook?token=hunter2",
             "kafkas://u:hunter2@a:1/t-${qos}?sasl=SCRAM-SHA-512",
+            "kafka://u:p@a/t?sasl=oauthbearer&oauth_url=http://b/token%3Fkey%3Dhunter2",
             "mqtt://u:hunter2@a",
         ] {
             let mut spec = draft(url).unwrap();

@@ -92,6 +92,48 @@ fn retained_topic_that_exceeds_a_url_does_not_stop_paging() {
 }
 
 #[test]
+fn retained_topics_that_are_no_filter_or_exceed_a_url_can_be_deleted() {
+    let (_base_dir, node) = start_node(Vec::new());
+    let long = format!("${}", "é".repeat(15_000));
+    let sibling = format!("{long}x");
+    for topic in ["$share/g/a", "$share/g/b", "$share", "a", &long, &sibling] {
+        mqtt(&node, &format!("pub -q 1 -r {topic} x"), "").expect_quiet_success();
+    }
+    for filter in ["$share/g/a", "$share/+/b", "$share/#", &long] {
+        let output = node.cli(&format!("retained delete {filter} --yes"));
+        assert_eq!(output.expect_success(), "deleted 1 retained message\n");
+    }
+    let output = node.cli(&format!("retained delete {long} --yes"));
+    assert_contains(output.expect_success(), "no retained messages match");
+    let output = node.cli("retained list --json");
+    let page: Value = serde_json::from_str(output.expect_success()).unwrap();
+    assert_eq!(page["total"], 2);
+    assert_eq!(page["messages"][0]["topic"], sibling);
+}
+
+#[test]
+fn name_with_an_invisible_character_is_printed_quoted() {
+    let (_base_dir, node) = start_node(Vec::new());
+    let name = "billing\u{200b}";
+    let publish = format!("pub -q 1 -r {name} x");
+    mqtt(&node, &publish, "").expect_quiet_success();
+    let subscribe = format!("sub -i {name} --session-expiry 1h -q 1 -W 60 a -E");
+    mqtt(&node, &subscribe, "").expect_quiet_success();
+    node.cli(&format!("ban add client:{name}")).expect_success();
+    for line in [
+        "session list",
+        "search billing",
+        "retained list",
+        "ban list",
+    ] {
+        wait_until(line, || {
+            let text = node.cli(line).stdout;
+            ensure(text.contains(r"billing\xe2\x80\x8b'"), &text)
+        });
+    }
+}
+
+#[test]
 fn refusals_are_reported_with_their_reason() {
     let (_base_dir, node) = start_node(Vec::new());
     node.cli("acl add deny --action all --topic secret/#")
