@@ -123,7 +123,7 @@ pub fn seal(draft: &mut ObjectSpec, stored: &Options) -> Result<Options, Invalid
     let given = connector.options.clone();
     for (name, mut value) in given.iter() {
         let option = find_option(kind, name)?;
-        if !option.is_secret {
+        if !option.hides(value) {
             continue;
         }
         if value == MASK {

@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use self::editions::Earlier;
 pub(crate) use self::editions::{EditionId, PerEdition};
 pub(crate) use self::url::Url;
+use crate::definition::MASK;
 use crate::local_broker::LocalBroker;
 use crate::message::{parse_rule, rule_filters, schema};
 use crate::sockets::Sockets;
@@ -106,6 +107,8 @@ pub struct OptionSpec {
     pub default: Option<&'static str>,
     /// Only cores store the value, and nothing shows it.
     pub is_secret: bool,
+    /// The value is a URL, which is a secret if it has a query.
+    has_secret_query: bool,
     /// The messages that wait in a sink keep the value under which they were accepted.
     pub is_shaping: bool,
     pub input: Input,
@@ -151,6 +154,7 @@ impl OptionSpec {
             help,
             default: None,
             is_secret: false,
+            has_secret_query: false,
             is_shaping: false,
             input: Input::Text,
         }
@@ -165,6 +169,16 @@ impl OptionSpec {
         assert!(!self.is_shaping, "an edition holds no secret");
         self.is_secret = true;
         self
+    }
+
+    pub(crate) const fn secret_query(mut self) -> Self {
+        self.has_secret_query = true;
+        self
+    }
+
+    /// Whether `value` is a secret, or stands for one.
+    pub(crate) fn hides(self, value: &str) -> bool {
+        self.is_secret || (self.has_secret_query && (value.contains('?') || value == MASK))
     }
 
     pub(crate) const fn shaping(mut self) -> Self {

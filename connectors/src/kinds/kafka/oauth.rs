@@ -17,7 +17,8 @@ use crate::settings::{Input, InvalidSetting, OptionSpec, PASSWORD, Settings, USE
 pub(super) const URL: OptionSpec = OptionSpec::new(
     "oauth_url",
     "Token endpoint for oauthbearer; the user name and password are the client ID and secret",
-);
+)
+.secret_query();
 pub(super) const SCOPE: OptionSpec =
     OptionSpec::new("oauth_scope", "Scope to request from the token endpoint");
 pub(super) const CA: OptionSpec = OptionSpec::new(
