@@ -36,9 +36,9 @@ export function retainedPage(signal) {
         column('Payload', (message) => muted(payloadPreview(message.payload))),
         column('QoS', (message) => message.qos),
         bytesColumn('Size', (message) => message.payload.size),
-        actionsColumn(({ topic }) => [
-          button('View', () => showMessage(topic), { kind: 'quiet' }),
-          removeButton('Delete', () => deleteMessage(topic)),
+        actionsColumn((message) => [
+          button('View', () => showMessage(message.topic), { kind: 'quiet' }),
+          removeButton('Delete', () => deleteMessage(message)),
         ]),
       ],
     }),
@@ -55,13 +55,13 @@ function showMessage(topic) {
   );
 }
 
-/** @param {string} topic */
-function deleteMessage(topic) {
+/** @param {Api.RetainedMessage} message */
+function deleteMessage({ topic, short_topic }) {
   confirmDialog({
     title: 'Delete retained message',
     text: ['Delete the retained message of ', mono(topic), '? This cannot be undone.'],
     action: 'Delete',
-    submit: () => deleteMatching(topic),
+    submit: () => deleteMatching(short_topic ? { short_topic } : { filter: topic }),
     done: 'Retained message deleted',
   });
 }
@@ -94,7 +94,7 @@ function confirmDeleteMatching({ filter, total }) {
       '? This cannot be undone.',
     ],
     action: 'Delete',
-    submit: () => deleteMatching(filter),
+    submit: () => deleteMatching({ filter }),
     done: (deleted) => toast(`Deleted ${plural(deleted, 'retained message')}`),
   });
 }
@@ -102,12 +102,12 @@ function confirmDeleteMatching({ filter, total }) {
 /**
  * Repeats the request, which works for a limited time, until no matching message is left.
  *
- * @param {string} filter
+ * @param {{filter: string} | {short_topic: string}} selector
  */
-async function deleteMatching(filter) {
+async function deleteMatching(selector) {
   let total = 0;
   for (;;) {
-    const { deleted, remaining } = await api.delete('retained', { filter, force: true });
+    const { deleted, remaining } = await api.delete('retained', { ...selector, force: true });
     total += deleted;
     if (remaining === 0 || deleted === 0) return total;
   }

@@ -81,6 +81,7 @@ pub(crate) use self::config::{follow_config, reload_on_signal};
 use self::gateway::Gateway;
 pub(crate) use self::import::apply_access_file;
 pub(crate) use self::local_node::LocalNode;
+pub(crate) use self::messaging::paging::abbreviate;
 pub(crate) use self::messaging::publish::{flush_publish_audit, run_publish_audit};
 pub(crate) use self::messaging::retained::properties as message_properties;
 pub(crate) use self::monitoring::lone_stall::watch as watch_lone_stall;

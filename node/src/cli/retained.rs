@@ -7,6 +7,7 @@ use quorate_admin::api::{Code, Problem, RetainedFilter, RetainedMessage};
 use super::access::count;
 use super::page::PageArgs;
 use super::prompt::Consent;
+use crate::admin::abbreviate;
 use crate::terminal::{Cell, Failure, Output, Table, one_line, preview};
 
 #[derive(Debug, Subcommand)]
@@ -88,7 +89,11 @@ async fn delete(
     output: &Output,
 ) -> Result<(), Failure> {
     let messages = |number| count(number, "retained message");
-    let send = async |client: &AdminClient| client.delete_retained(filter).await;
+    let short_topic = abbreviate(filter).filter(|_| !filter.contains(['+', '#']));
+    let send = async |client: &AdminClient| match &short_topic {
+        Some(short_topic) => client.delete_retained_by_short_topic(short_topic).await,
+        None => client.delete_retained(filter).await,
+    };
     let mut step = consent.request(client, output, send).await?;
     if step.deleted == 0 && step.remaining == 0 {
         return output.line(&format!("no retained messages match {}", one_line(filter)));

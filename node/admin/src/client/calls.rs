@@ -671,6 +671,15 @@ impl AdminClient {
         self.delete(&path).await
     }
 
+    /// Deletes the message that has this `short_topic`.
+    pub async fn delete_retained_by_short_topic(
+        &self,
+        short_topic: &str,
+    ) -> Result<RetainedDeleted, ClientError> {
+        let path = format!("/api/v1/retained?short_topic={}", escape(short_topic));
+        self.delete(&path).await
+    }
+
     pub async fn list_objects(
         &self,
         kind: ObjectType,

@@ -159,7 +159,7 @@ async fn expand(
     Ok(key.unwrap_or_else(|| prefix.to_owned()))
 }
 
-async fn expand_topic(
+pub(super) async fn expand_topic(
     node: &LocalNode,
     tenant: TenantId,
     cursor: &str,
@@ -229,6 +229,11 @@ async fn find_key(
         Ok(key)
     })
     .await
+}
+
+/// The abbreviation of a key that may not fit a URL. `None` for a shorter key.
+pub(crate) fn abbreviate(key: &str) -> Option<String> {
+    (key.len() > MAX_KEY_BYTES).then(|| to_cursor(key))
 }
 
 fn to_cursor(key: &str) -> String {

@@ -14,18 +14,20 @@ use quorate_admin::{PageRequest, QueryParams};
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::TenantId;
 use quorate_model::retained::Retained;
+use quorate_model::retained::list::RetainedList;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
 use quorate_model::tenant::plain;
-use quorate_model::topic::filter::TopicFilter;
+use quorate_model::text::contains_ignore_case;
+use quorate_model::topic::filter::{TopicFilter, pattern_matches};
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::codec::parse_properties;
 use serde::Deserialize;
 use tokio::time::Instant;
 use utoipa_axum::routes;
 
-use super::paging::{KeyKind, fetch_page};
-use crate::admin::access::blocking;
+use super::paging::{KeyKind, abbreviate, expand_topic, fetch_page};
+use crate::admin::access::{blocking, check_plain};
 use crate::admin::caller::Caller;
 use crate::admin::decoding::{TypesOf, decode, decode_all};
 use crate::admin::discard::{self, Loss};
@@ -33,6 +35,7 @@ use crate::admin::local_node::{HandlerState, Router, log_change};
 use crate::admin::scope::Scope;
 use crate::admin::search::Search;
 
+const SHARE_LEVEL: &str = "$share";
 const PREVIEW_BYTES: usize = 128;
 /// One request deletes no more than this many messages, and starts no batch after this time.
 const MAX_DELETED: usize = 50_000;
@@ -61,18 +64,20 @@ async fn list_retained(
     page: PageRequest,
 ) -> Result<Json<RetainedPage>, Problem> {
     let tenant = scope.tenant;
-    let filter = query.filter.map(|text| parse_filter(tenant, &text));
-    let filter = filter.transpose()?;
+    let selector = match &query.filter {
+        Some(text) => Selector::parse(tenant, text)?,
+        None => Selector::All,
+    };
     let list = node.view(ClusterView::retained_list)?;
     let offset = node.cluster.clock_offset();
     let fetch = |from: String, limit: u32| {
         let list = list.clone();
-        let filter = filter.clone();
+        let selector = selector.clone();
         let search = search.clone();
         blocking(move || {
             let from = page_start(tenant, &from);
-            let selector = (filter.as_ref(), search.as_str());
-            let (topics, total) = list.page(tenant, selector, &from, limit as usize);
+            let (topics, total) =
+                selector.page(&list, tenant, search.as_str(), &from, limit as usize);
             let preview =
                 |topic| Some(message_info(topic, list.get(topic)?, PREVIEW_BYTES, offset));
             let messages: Vec<RetainedMessage> = topics.iter().filter_map(preview).collect();
@@ -139,7 +144,9 @@ async fn show_retained(
 #[into_params(parameter_in = Query)]
 struct FilterQuery {
     /// Topic name, or topic filter with wildcards
-    filter: String,
+    filter: Option<String>,
+    /// Instead of `filter`, the `short_topic` of a message whose topic may not fit a URL
+    short_topic: Option<String>,
 }
 
 /// Delete the retained messages that match a filter. Subscribers are not notified.
@@ -157,12 +164,34 @@ async fn delete_retained(
     // Only a core may propose the audit entry.
     node.core()?;
     let tenant = scope.tenant;
-    let filter = parse_filter(tenant, &query.filter)?;
+    let (target, selector) = match (query.filter, query.short_topic) {
+        (Some(filter), None) => {
+            let selector = Selector::parse(tenant, &filter)?;
+            (filter, Some(selector))
+        }
+        (None, Some(short_topic)) => {
+            check_plain(&short_topic)?;
+            (short_topic, None)
+        }
+        _ => return Err(Problem::usage("give either `filter` or `short_topic`")),
+    };
     // Afterwards, the view includes every message that was acknowledged before this request.
     node.propose(vec![Command::Barrier]).await?;
-    let record = node.audit_record(&caller, "retained.delete", query.filter);
+    let selector = match selector {
+        Some(selector) => selector,
+        None => match expand_topic(&node, tenant, &target).await? {
+            Some(topic) => Selector::parse(tenant, &topic)?,
+            None => {
+                return Ok(Json(RetainedDeleted {
+                    deleted: 0,
+                    remaining: 0,
+                }));
+            }
+        },
+    };
+    let record = node.audit_record(&caller, "retained.delete", target);
     let list = node.view(ClusterView::retained_list)?;
-    let scan = blocking(move || Ok(list.page(tenant, (Some(&filter), ""), "", MAX_DELETED)));
+    let scan = blocking(move || Ok(selector.page(&list, tenant, "", "", MAX_DELETED)));
     let (topics, total) = scan.await?;
     let loss = Loss::new(total as u64, |messages| {
         format!("this discards {messages} retained on matching topics")
@@ -205,13 +234,54 @@ async fn delete_retained(
     }))
 }
 
-fn parse_filter(tenant: TenantId, text: &str) -> Result<TopicFilter, Problem> {
-    let filter = TopicFilter::in_tenant(tenant, text).map_err(Problem::usage)?;
-    match filter.share_group() {
-        Some(_) => Err(Problem::usage(
-            "a shared subscription matches no retained messages",
-        )),
-        None => Ok(filter),
+/// The topics that a request is about.
+#[derive(Clone)]
+enum Selector {
+    All,
+    Filter(TopicFilter),
+    /// A plain pattern whose first level is `$share`. Clients can publish on such topics, but as a
+    /// [`TopicFilter`] it would be a shared subscription.
+    UnderShare(String),
+}
+
+impl Selector {
+    fn parse(tenant: TenantId, text: &str) -> Result<Self, Problem> {
+        if text.split('/').next() != Some(SHARE_LEVEL) {
+            let filter = TopicFilter::in_tenant(tenant, text).map_err(Problem::usage)?;
+            return Ok(Self::Filter(filter));
+        }
+        // The rules for wildcards are those under any other first level.
+        TopicFilter::in_tenant(tenant, &text.replacen('$', "_", 1)).map_err(Problem::usage)?;
+        Ok(Self::UnderShare(text.to_owned()))
+    }
+
+    /// Like [`RetainedList::page`].
+    fn page(
+        &self,
+        list: &RetainedList,
+        tenant: TenantId,
+        search: &str,
+        from: &str,
+        limit: usize,
+    ) -> (Vec<TopicName>, usize) {
+        let pattern = match self {
+            Self::All => return list.page(tenant, (None, search), from, limit),
+            Self::Filter(filter) => return list.page(tenant, (Some(filter), search), from, limit),
+            Self::UnderShare(pattern) => pattern,
+        };
+        let start = tenant.qualify_topic(SHARE_LEVEL);
+        let mut page = Vec::new();
+        let mut total = 0;
+        for topic in list.starting_with(tenant, &start) {
+            let name = topic.plain();
+            if pattern_matches(pattern, name) && contains_ignore_case(name, search) {
+                total += 1;
+                if page.len() < limit && topic.as_str() >= from {
+                    page.push(topic.clone());
+                }
+            }
+        }
+        (page, total)
     }
 }
 
@@ -224,6 +294,7 @@ fn message_info(
     let payload = &retained.message.payload;
     RetainedMessage {
         topic: topic.plain().to_owned(),
+        short_topic: abbreviate(topic.plain()),
         qos: retained.message.qos as u8,
         payload: Payload::new(&payload[..payload.len().min(max_bytes)], payload.len()),
         properties: MessageProperties::default(),
