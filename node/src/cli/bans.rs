@@ -6,7 +6,7 @@ use quorate_admin::api::{BanInfo, BanRequest};
 
 use super::page::PageArgs;
 use super::ttl::Ttl;
-use crate::terminal::{Cell, Failure, Output, Table, one_line};
+use crate::terminal::{Cell, Failure, Output, Table, display_name};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BanCommand {
@@ -61,18 +61,21 @@ pub(super) async fn run(
             if json {
                 return output.json(&serde_json::json!({ "id": subject }));
             }
-            output.line(&format!("{} is banned on all nodes", one_line(&subject)))
+            output.line(&format!(
+                "{} is banned on all nodes",
+                display_name(&subject)
+            ))
         }
         BanCommand::Remove { subject } => {
             client.unban(&subject).await?;
-            output.line(&format!("removed the ban on {}", one_line(&subject)))
+            output.line(&format!("removed the ban on {}", display_name(&subject)))
         }
     }
 }
 
 fn table(bans: &[BanInfo]) -> Table<'_, BanInfo> {
     Table::new(bans)
-        .left("SUBJECT", |ban| &ban.subject)
+        .left("SUBJECT", |ban| display_name(&ban.subject))
         .left("UNTIL", |ban| Cell::optional(ban.until.as_deref()))
         .left("REASON", |ban| &ban.reason)
 }

@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use super::diagnosis::print_diagnosis;
 use super::page::{PageArgs, limit_parser, warn_unreachable};
-use crate::terminal::{Cell, Failure, Output, Table, Tone, one_line};
+use crate::terminal::{Cell, Failure, Output, Table, Tone, display_name};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClientCommand {
@@ -144,7 +144,7 @@ pub(super) async fn run(
         }
         ClientCommand::Kick { id } => {
             let kicked = client.kick_client(&id).await?;
-            let shown = one_line(&id);
+            let shown = display_name(&id);
             if kicked.was_connected {
                 output.line(&format!("disconnected {shown}"))
             } else {
@@ -159,7 +159,7 @@ fn traffic_table(clients: &[ClientInfo]) -> Table<'_, ClientInfo> {
         move |client: &ClientInfo| Cell::optional(client.session.as_ref().map(value))
     };
     Table::new(clients)
-        .left("CLIENT", |client| &client.id)
+        .left("CLIENT", |client| display_name(&client.id))
         .left("NODE", |client| &client.node)
         .right(
             "PUBLISHED",
@@ -265,10 +265,7 @@ pub(super) async fn last_disconnect(client: &AdminClient, id: &str) -> Option<St
 fn disconnect_table(disconnects: &[DisconnectInfo]) -> Table<'_, DisconnectInfo> {
     Table::new(disconnects)
         .left("TIME", |entry| &entry.time)
-        .left("CLIENT", |entry| match entry.client.as_str() {
-            "" => "-",
-            client => client,
-        })
+        .left("CLIENT", |entry| display_name(&entry.client))
         .left("NODE", |entry| &entry.node)
         .left("ADDRESS", |entry| &entry.address)
         .left("REASON", describe_reason)
@@ -290,19 +287,24 @@ fn message_table(messages: &[PendingMessage]) -> Table<'_, PendingMessage> {
         .right("ID", |message| Cell::optional(message.packet_id))
         .right("QOS", |message| message.qos)
         .right("BYTES", |message| Cell::optional(message.size))
-        .left("TOPIC", |message| Cell::optional(message.topic.as_deref()))
+        .left("TOPIC", |message| {
+            Cell::optional(message.topic.as_deref().map(display_name))
+        })
 }
 
 fn table(clients: &[ClientInfo]) -> Table<'_, ClientInfo> {
     Table::new(clients)
-        .left("CLIENT", |client| &client.id)
+        .left("CLIENT", |client| display_name(&client.id))
         .left("NODE", |client| &client.node)
         .left("STATE", |client| {
             let (state, tone) = state_label(client);
             Cell::new(state, tone)
         })
         .left("ADDRESS", session_cell(|info| info.address.clone()))
-        .left("USER", session_cell(|info| info.user.clone()))
+        .left(
+            "USER",
+            session_cell(|info| info.user.as_deref().map(display_name)),
+        )
         .left("MQTT", session_cell(|info| Some(info.protocol.clone())))
         .right(
             "SUBSCRIPTIONS",
@@ -326,7 +328,7 @@ fn state_label(client: &ClientInfo) -> (&'static str, Tone) {
 
 fn details(client: &ClientInfo) -> Vec<(&'static str, String)> {
     let mut lines = vec![
-        ("client", client.id.clone()),
+        ("client", display_name(&client.id)),
         ("node", client.node.clone()),
         ("state", state_label(client).0.to_owned()),
     ];
@@ -334,7 +336,7 @@ fn details(client: &ClientInfo) -> Vec<(&'static str, String)> {
         let or_dash = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
         lines.extend([
             ("address", or_dash(&session.address)),
-            ("user", or_dash(&session.user)),
+            ("user", or_dash(&session.user.as_deref().map(display_name))),
             ("MQTT", session.protocol.clone()),
             ("session expiry", describe_expiry(session.expiry_s)),
             ("queued", session.queued.to_string()),
@@ -363,7 +365,7 @@ fn details(client: &ClientInfo) -> Vec<(&'static str, String)> {
 pub(super) fn subscription_lines(entries: &[SubscriptionInfo]) -> Vec<(&'static str, String)> {
     let describe = |entry: &SubscriptionInfo| {
         let options = subscription_options(entry);
-        ("", format!("{} ({options})", entry.filter))
+        ("", format!("{} ({options})", display_name(&entry.filter)))
     };
     entries.iter().map(describe).collect()
 }

@@ -8,7 +8,7 @@ use super::access::count;
 use super::page::PageArgs;
 use super::prompt::Consent;
 use crate::admin::abbreviate;
-use crate::terminal::{Cell, Failure, Output, Table, one_line, preview};
+use crate::terminal::{Cell, Failure, Output, Table, display_name, preview};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum RetainedCommand {
@@ -96,7 +96,10 @@ async fn delete(
     };
     let mut step = consent.request(client, output, send).await?;
     if step.deleted == 0 && step.remaining == 0 {
-        return output.line(&format!("no retained messages match {}", one_line(filter)));
+        return output.line(&format!(
+            "no retained messages match {}",
+            display_name(filter)
+        ));
     }
     let mut deleted = 0;
     loop {
@@ -116,7 +119,7 @@ async fn delete(
 
 fn table(messages: &[RetainedMessage]) -> Table<'_, RetainedMessage> {
     Table::new(messages)
-        .left("TOPIC", |message| &message.topic)
+        .left("TOPIC", |message| display_name(&message.topic))
         .right("QOS", |message| message.qos)
         .right("BYTES", |message| message.payload.size)
         .left("EXPIRES", |message| {
@@ -129,10 +132,10 @@ fn details(message: &RetainedMessage) -> Vec<(&'static str, String)> {
     let properties = &message.properties;
     let expires = message.expires.as_deref().unwrap_or("never");
     let mut lines = vec![
-        ("topic", message.topic.clone()),
+        ("topic", display_name(&message.topic)),
         ("QoS", message.qos.to_string()),
         ("size", count(message.payload.size, "byte")),
-        ("user", message.user.as_deref().unwrap_or("-").to_owned()),
+        ("user", display_name(message.user.as_deref().unwrap_or("-"))),
         ("revision", message.revision.to_string()),
         ("expires", expires.to_owned()),
     ];

@@ -6,7 +6,7 @@ use quorate_admin::{AdminClient, PageRequest};
 
 use super::clients::subscription_options;
 use super::page::{PageArgs, limit_parser, warn_unreachable};
-use crate::terminal::{Cell, Failure, Output, Table, Tone};
+use crate::terminal::{Cell, Failure, Output, Table, Tone, display_name};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum RouteCommand {
@@ -106,7 +106,7 @@ fn print_routes(
     output: &Output,
 ) -> Result<(), Failure> {
     let table = Table::new(page.routes.as_slice())
-        .left("FILTER", |route| &route.filter)
+        .left("FILTER", |route| display_name(&route.filter))
         .left("NODES", |route| route.nodes.join(", "));
     output.list(args.json, page, &table, if_empty)?;
     args.hint_next(page.total, page.next.as_deref(), output);
@@ -115,7 +115,7 @@ fn print_routes(
 
 fn group_table(groups: &[GroupInfo]) -> Table<'_, GroupInfo> {
     Table::new(groups)
-        .left("GROUP", |group| &group.filter)
+        .left("GROUP", |group| display_name(&group.filter))
         .right("MEMBERS", |group| group.members)
         .left("STORED", |group| if group.stored { "yes" } else { "no" })
         .left("NODES", |group| group.nodes.join(", "))
@@ -123,7 +123,7 @@ fn group_table(groups: &[GroupInfo]) -> Table<'_, GroupInfo> {
 
 fn subscriber_table(subscribers: &[SubscriberInfo]) -> Table<'_, SubscriberInfo> {
     Table::new(subscribers)
-        .left("CLIENT", |entry| &entry.client)
+        .left("CLIENT", |entry| display_name(&entry.client))
         .left("NODE", |entry| Cell::optional(entry.node.as_deref()))
         .left("STATE", |entry| {
             if entry.connected {
@@ -132,6 +132,6 @@ fn subscriber_table(subscribers: &[SubscriberInfo]) -> Table<'_, SubscriberInfo>
                 Cell::new("offline", Tone::Faint)
             }
         })
-        .left("FILTER", |entry| &entry.subscription.filter)
+        .left("FILTER", |entry| display_name(&entry.subscription.filter))
         .left("OPTIONS", |entry| subscription_options(&entry.subscription))
 }

@@ -3,7 +3,7 @@
 use clap::Args;
 use quorate_admin::AdminClient;
 
-use crate::terminal::{Failure, Output, Table};
+use crate::terminal::{Failure, Output, Table, display_name};
 
 #[derive(Debug, Args)]
 pub(super) struct SearchArgs {
@@ -22,7 +22,7 @@ pub(super) async fn run(
     let results = client.search(&args.text).await?;
     let table = Table::new(&results.matches)
         .left("KIND", |entity| entity.kind)
-        .left("NAME", |entity| &entity.name);
+        .left("NAME", |entity| display_name(&entity.name));
     output.list(args.json, &results, &table, "no matches")?;
     for kind in &results.incomplete {
         output.note(&format!("more {kind}s may match"));

@@ -11,7 +11,7 @@ use super::clients::{last_disconnect, subscription_lines};
 use super::page::PageArgs;
 use super::progress::with_spinner;
 use super::prompt::Consent;
-use crate::terminal::{Cell, Failure, Output, Table, Tone, one_line};
+use crate::terminal::{Cell, Failure, Output, Table, Tone, display_name, one_line};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SessionCommand {
@@ -102,7 +102,11 @@ pub(super) async fn run(
             json,
         } => {
             warn_if_unknown(&client, &to_user, output).await;
-            let text = format!("transferred the session of {id} to {to_user}");
+            let text = format!(
+                "transferred the session of {} to {}",
+                display_name(&id),
+                display_name(&to_user)
+            );
             let request = SessionTransfer {
                 client: id,
                 to_user,
@@ -145,7 +149,7 @@ async fn drop_one(
     consent: Consent,
     output: &Output,
 ) -> Result<(), Failure> {
-    let shown = one_line(id);
+    let shown = display_name(id);
     if names_group(id) {
         return Err(Failure::usage(
             format!("{shown} is a shared subscription group and cannot be deleted"),
@@ -172,7 +176,7 @@ async fn drop_by_user(
         output.json(&result)?;
     } else {
         let sessions = count(result.dropped, "session");
-        output.line(&format!("deleted {sessions} of {}", one_line(user)))?;
+        output.line(&format!("deleted {sessions} of {}", display_name(user)))?;
     }
     if !result.complete {
         output.note("none of them can be resumed, but some are listed until the deletion finishes");
@@ -183,7 +187,7 @@ async fn drop_by_user(
 
 fn table(sessions: &[PersistentSessionInfo]) -> Table<'_, PersistentSessionInfo> {
     Table::new(sessions)
-        .left("CLIENT", |session| &session.client)
+        .left("CLIENT", |session| display_name(&session.client))
         .left("NODE", |session| match &session.node {
             Some(node) => Cell::from(node),
             None if is_group(session) => Cell::new("group", Tone::Faint),
@@ -242,7 +246,7 @@ fn details(session: &PersistentSessionInfo) -> Vec<(&'static str, String)> {
         ("client", "- (offline)")
     };
     let mut lines = vec![
-        (id_label, session.client.clone()),
+        (id_label, display_name(&session.client)),
         ("node", node.unwrap_or(node_placeholder).to_owned()),
         ("expires", format_expiry(session).to_owned()),
         (
@@ -253,7 +257,12 @@ fn details(session: &PersistentSessionInfo) -> Vec<(&'static str, String)> {
         ("subscriptions", session.subscriptions.to_string()),
     ];
     lines.extend(subscription_lines(&session.subscription_details));
-    lines.extend(session.user.clone().map(|user| ("user", user)));
+    lines.extend(
+        session
+            .user
+            .as_deref()
+            .map(|user| ("user", display_name(user))),
+    );
     lines.extend(
         session
             .node_down_at

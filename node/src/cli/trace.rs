@@ -12,7 +12,7 @@ use super::access::count;
 use super::duration::{elapsed, parse_duration};
 use super::page::warn_unreachable;
 use crate::process::interrupted;
-use crate::terminal::{Failure, Output, Palette, Tone, one_line, preview};
+use crate::terminal::{Failure, Output, Palette, Tone, display_name, one_line, preview};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -148,11 +148,11 @@ fn render(event: &TraceEvent, palette: Palette) -> String {
     let mut parts = vec![
         palette.paint(Tone::Faint, &Timestamp::new(event.time_ms).rfc3339()),
         one_line(&event.node),
-        one_line(event.client.as_deref().unwrap_or("-")),
+        display_name(event.client.as_deref().unwrap_or("-")),
         palette.paint(tone, &format!("{:<12}", one_line(&event.kind))),
         one_line(&event.detail),
     ];
-    let topic = event.topic.as_deref().map(one_line);
+    let topic = event.topic.as_deref().map(display_name);
     parts.extend(topic.map(|topic| palette.paint(Tone::Strong, &topic)));
     parts.extend(event.payload.as_ref().map(preview));
     parts.retain(|part| !part.is_empty());

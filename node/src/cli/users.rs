@@ -10,7 +10,7 @@ use super::progress::{APPLYING, with_spinner};
 use super::prompt::{Consent, read_password};
 use super::revocations::{self, ReinstateArgs, RevokeArgs};
 use super::ttl::Ttl;
-use crate::terminal::{Cell, Failure, Output, Table, one_line};
+use crate::terminal::{Cell, Failure, Output, Table, display_name, one_line};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum UserCommand {
@@ -236,7 +236,7 @@ fn note_first_user(is_first: bool, client: &AdminClient, output: &Output) {
 
 fn table(users: &[UserInfo]) -> Table<'_, UserInfo> {
     Table::new(users)
-        .left("NAME", |user| &user.id)
+        .left("NAME", |user| display_name(&user.id))
         .left(
             "SUPERUSER",
             |user| if user.superuser { "yes" } else { "no" },

@@ -11,6 +11,29 @@ fn is_control(ch: char) -> bool {
     ch.is_control() || matches!(ch, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
+/// Whether a terminal may show `ch` as nothing or as a space, although it is not one. The ranges
+/// are Unicode's default ignorable code points, and the blank Braille pattern.
+fn is_invisible(ch: char) -> bool {
+    let is_ignorable = matches!(
+        u32::from(ch),
+        0xad | 0x34f | 0x61c | 0x115f..=0x1160 | 0x17b4..=0x17b5 | 0x180b..=0x180f
+            | 0x200b..=0x200f | 0x2060..=0x206f | 0x2800 | 0x3164 | 0xfe00..=0xfe0f | 0xfeff
+            | 0xffa0 | 0xfff0..=0xfffb | 0x1_bca0..=0x1_bca3 | 0x1_d173..=0x1_d17a
+            | 0xe_0000..=0xe_0fff
+    );
+    is_ignorable || is_control(ch) || (ch.is_whitespace() && ch != ' ')
+}
+
+/// Formats a name that a client has chosen, such as its ID or a topic. One that could pass for
+/// another because of its whitespace or invisible characters is quoted for a shell.
+pub(crate) fn display_name(name: &str) -> String {
+    let looks_quoted = name.starts_with("$'");
+    if looks_quoted || name.contains(is_invisible) || one_line(name) != name {
+        return quote_with_escapes(name);
+    }
+    name.to_owned()
+}
+
 /// Replaces control characters with spaces and collapses whitespace. Names and messages come from
 /// other nodes and must not be able to inject terminal escape sequences.
 pub(crate) fn one_line(text: &str) -> String {
@@ -61,11 +84,15 @@ pub(crate) fn rough_duration(seconds: u64) -> String {
 /// Quotes `text` for a shell. It uses `$'..'` escapes where needed, so that `one_line` does not
 /// change the result, and so that it can stand between backquotes.
 pub(crate) fn shell_quote(text: &str) -> String {
-    let is_special = |ch: char| matches!(ch, '`' | '\\');
+    let is_special = |ch: char| matches!(ch, '`' | '\\') || is_invisible(ch);
     let is_visible = |ch: char| ch == ' ' || ch.is_ascii_graphic() || ch.is_alphanumeric();
     if text.chars().all(is_visible) && !text.contains(is_special) && !text.contains("  ") {
         return format!("'{}'", text.replace('\'', r"'\''"));
     }
+    quote_with_escapes(text)
+}
+
+fn quote_with_escapes(text: &str) -> String {
     let bytes = text.bytes().map(|byte| match byte {
         b'\'' | b'\\' | b'`' | 0..=b' ' | 0x7f.. => format!("\\x{byte:02x}"),
         _ => char::from(byte).to_string(),
@@ -137,6 +164,21 @@ mod tests {
             ("`a'\n\u{202e}", r"$'\x60a\x27\x0a\xe2\x80\xae'"),
         ] {
             assert_eq!(one_line(&shell_word(text)), expected);
+        }
+    }
+
+    #[test]
+    fn name_is_quoted_only_if_it_could_pass_for_another() {
+        for (name, expected) in [
+            ("hall 1/°C", "hall 1/°C"),
+            ("", ""),
+            ("a\t", r"$'a\x09'"),
+            ("a ", r"$'a\x20'"),
+            ("a  b", r"$'a\x20\x20b'"),
+            ("a\u{3164}", r"$'a\xe3\x85\xa4'"),
+            (r"$'a\x09'", r"$'$\x27a\x5cx09\x27'"),
+        ] {
+            assert_eq!(one_line(&display_name(name)), expected);
         }
     }
 

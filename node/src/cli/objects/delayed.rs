@@ -8,7 +8,7 @@ use super::messages::repeat_to_end;
 use crate::cli::access::{count, delayed_count, note_held_back, note_unconfirmed};
 use crate::cli::page::PageArgs;
 use crate::cli::prompt::Consent;
-use crate::terminal::{Cell, Failure, Output, Table, preview};
+use crate::terminal::{Cell, Failure, Output, Table, display_name, preview};
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum DelayedCommand {
@@ -82,10 +82,14 @@ pub(in crate::cli) async fn run(
             let table = Table::new(&page.messages)
                 .right("ID", |message| Cell::optional(message.id.as_ref()))
                 .left("DUE", |message| Cell::optional(message.due.as_ref()))
-                .left("TOPIC", |message| &message.topic)
+                .left("TOPIC", |message| display_name(&message.topic))
                 .right("QOS", |message| message.qos)
-                .left("CLIENT", |message| Cell::optional(message.client.as_ref()))
-                .left("USER", |message| Cell::optional(message.user.as_ref()))
+                .left("CLIENT", |message| {
+                    Cell::optional(message.client.as_deref().map(display_name))
+                })
+                .left("USER", |message| {
+                    Cell::optional(message.user.as_deref().map(display_name))
+                })
                 .left("HELD BACK", |message| {
                     Cell::optional(message.held_back.as_ref())
                 })

@@ -12,7 +12,7 @@ use super::catalog::{Catalog, NameArgs};
 use crate::cli::access::count;
 use crate::cli::page::PageArgs;
 use crate::cli::prompt::Consent;
-use crate::terminal::{Cell, Failure, Output, Table, preview};
+use crate::terminal::{Cell, Failure, Output, Table, display_name, preview};
 
 #[derive(Debug, Args)]
 struct SelectorArgs {
@@ -390,11 +390,15 @@ fn table(list: List, messages: &[StoredMessageInfo]) -> Table<'_, StoredMessageI
     if messages.iter().any(|message| message.tenant.is_some()) {
         table = table.left("TENANT", |message| Cell::optional(message.tenant.as_ref()));
     }
-    table = table.left("TOPIC", |message| &message.topic);
+    table = table.left("TOPIC", |message| display_name(&message.topic));
     if list == List::DeadLetters {
         table = table
-            .left("USER", |message| Cell::optional(message.user.as_ref()))
-            .left("CLIENT", |message| Cell::optional(message.client.as_ref()));
+            .left("USER", |message| {
+                Cell::optional(message.user.as_deref().map(display_name))
+            })
+            .left("CLIENT", |message| {
+                Cell::optional(message.client.as_deref().map(display_name))
+            });
     }
     table
         .right("ATTEMPTS", |message| Cell::optional(message.attempts))
