@@ -11,6 +11,8 @@ from urllib.parse import quote
 
 from quorate_e2e.tenants import API, OPERATOR_PASSWORD, descriptor_set
 
+# The choice for an operation that needs one of several optional parameters.
+ALTERNATIVES = {"delete_retained": ["filter"]}
 # For parameters and required fields: by name, or by the first segment of the path and the name.
 VALUES = {
     "action": "publish",
@@ -130,6 +132,7 @@ class Operation:
             return value
 
         names = [name for name, each in self.parameters.items() if each.get("required")]
+        names += ALTERNATIVES.get(self.name, [])
         parameters = {name: required(name) for name in names}
         parameters |= {flag: True for flag in FLAGS if flag in self.parameters}
         if self.takes_text:
