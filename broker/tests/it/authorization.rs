@@ -363,6 +363,34 @@ fn will_of_a_banned_client_is_not_published() {
     watcher.expect_nothing_pending();
 }
 
+#[test]
+fn ban_drops_a_delayed_will_that_would_outlast_it() {
+    let cluster = Cluster::start();
+    let mut connect = with_will("will", Connect::new(V5, "banned"));
+    connect.session_expiry_s = Some(3_600);
+    connect.will.as_mut().unwrap().delay_s = 3_600;
+    let mut banned = cluster.connect(&connect);
+    let mut watcher = cluster.watcher("#");
+    let subject = tenants::ban_subject("client:banned");
+    cluster.control_plane.commit(Command::Ban {
+        subject: subject.clone(),
+        ban: Ban {
+            reason: String::new(),
+            until: None,
+        },
+    });
+    banned.expect_disconnect(ReasonCode::AdministrativeAction);
+    cluster.control_plane.commit(Command::Unban { subject });
+
+    // Clean Start ends the session, which makes its will due.
+    let connect = Connect {
+        clean_start: true,
+        ..Connect::new(V5, "banned")
+    };
+    send_all(&mut cluster.connect(&connect), &["back"]);
+    expect_all(&mut watcher, &["back"]);
+}
+
 // Subscriptions.
 
 #[test]

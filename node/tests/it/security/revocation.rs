@@ -1,14 +1,18 @@
 //! `quorate user revoke`, and the other commands that hold back delayed messages.
 
+use std::path::Path;
+
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Publish};
 use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::version::Version;
 use serde_json::json;
 
 use super::credentials::{JWT_SECRET, TOKEN_WITH_EXP};
 use super::users_and_rules::{add_user, can_log_in, cli_json, cli_with_input, credentials, login};
 use crate::support::assertions::{EXIT_USAGE, assert_contains};
 use crate::support::client::{Client, message};
+use crate::support::command::words;
 use crate::support::mqtt::{connect_with, last_will};
 use crate::support::node::Node;
 
@@ -40,6 +44,54 @@ fn stolen_credentials_leave_nothing_behind() {
     ] {
         assert_contains(audit.expect_success(), action);
     }
+}
+
+fn start_with_tokens(dir: &Path) -> Node {
+    let settings = vec![format!("auth.jwt.secret={JWT_SECRET}")];
+    Node::start_serving(dir, "solo", settings)
+}
+
+#[test]
+fn undo_asks_before_it_forgets_earlier_revocations() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start_with_tokens(dir.path());
+    let address = node.mqtt_address();
+    let mut thief = connect_with(address, &credentials("thief", "x", TOKEN_WITH_EXP));
+    publish(&mut thief, "$delayed/3600/door/open");
+    for command in ["revoke", "reinstate", "revoke"] {
+        node.cli(&format!("user {command} carol")).expect_success();
+    }
+
+    let question = node.cli("user reinstate carol --undo");
+    assert_contains(question.expect_failure(EXIT_USAGE), "any earlier ones");
+    assert_contains(&question.stderr, "1 delayed message");
+    assert!(!can_log_in(address, "x", TOKEN_WITH_EXP));
+    node.cli("user reinstate carol --undo --yes")
+        .expect_success();
+    assert!(can_log_in(address, "x", TOKEN_WITH_EXP));
+}
+
+#[test]
+fn reports_say_what_a_revocation_ends() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start_with_tokens(dir.path());
+    node.cli("user revoke carol").expect_success();
+    let connect = credentials("thief", "x", TOKEN_WITH_EXP);
+    let code = Client::open(node.mqtt_address(), Version::V5).try_connect(&connect);
+    assert_ne!(code, 0);
+    let shown = node.cli("client show thief");
+    let shown = format!("{}{}", shown.stdout, shown.stderr);
+    assert_contains(&shown, "carol");
+    assert_contains(&shown, "have been revoked");
+
+    let revoked = node.cli("user revoke clientid:dev");
+    assert_contains(&revoked.stderr, "under another client ID");
+
+    add_user(&node, "ann");
+    node.cli("user revoke ann").expect_success();
+    let rotate = words("user passwd ann --password-stdin --keep-old 1h");
+    let refusal = cli_with_input(&node, &rotate, "second");
+    assert_contains(refusal.expect_failure(EXIT_USAGE), "cannot be kept");
 }
 
 fn revoke_a_token(node: &Node, bystander: &mut Client) {

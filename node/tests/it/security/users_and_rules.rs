@@ -487,3 +487,21 @@ fn large_imports_run_concurrently() {
     assert!(may_publish(&mut client, &format!("devices/{last}")));
     assert!(!may_publish(&mut client, "devices/0"));
 }
+
+#[test]
+fn quota_holds_once_config_set_has_returned() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "solo", Vec::new());
+    let address = node.mqtt_address();
+    add_user(&node, "ann");
+    let mut clients = Vec::new();
+    for quota in 1..=3 {
+        node.cli(&format!(
+            "config set quotas.max_clients_per_principal {quota}"
+        ))
+        .expect_success();
+        clients.push(login(address, &format!("ann-{quota}"), "ann"));
+        let excess = credentials("excess", "ann", PASSWORD);
+        assert_ne!(Client::open(address, Version::V5).try_connect(&excess), 0);
+    }
+}
