@@ -16,7 +16,7 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::Input;
 
-use crate::messaging::authorization::CertificateState;
+use crate::messaging::authorization::{CertificateState, Denied};
 use crate::messaging::{authorization, delivery, subscribe};
 use crate::shared::Shared;
 use crate::state::connection::{Connection, Connections};
@@ -137,6 +137,14 @@ impl RevocationHandler<'_> {
         let sessions = &mut *self.sessions;
         let connections = &mut *self.connections;
         if is_banned {
+            // The ban may have ended by the time that the will is due.
+            let entry = &mut sessions[session];
+            if let Some(will) = entry.session.cancel_will() {
+                let client = entry.session.client_id();
+                let topic = will.message().topic();
+                authorization::report(self.shared, Denied::Publish, client, topic, self.turn);
+                entry.drop_cancelled_will(self.turn);
+            }
             // The Banned reason code is valid only in CONNACK.
             sessions.disconnect(
                 session,

@@ -647,6 +647,14 @@ impl CoreNode {
         }
     }
 
+    /// Puts this core's `[quotas]` into force without delay, if it is the leader.
+    pub async fn apply_quotas(&self) -> Result<(), crate::ProposeError> {
+        match self.core() {
+            Some(core) if core.replica().leader_term().is_some() => quotas::commit(&core).await,
+            _ => Ok(()),
+        }
+    }
+
     /// Measures the shards that this core leads, unless they are unchanged since `previous`. The
     /// work grows with the index and the subscriptions.
     pub async fn shard_backlogs(&self, previous: &[ShardBacklog]) -> Vec<ShardBacklog> {

@@ -9,6 +9,7 @@ use quorate_model::quota::Quotas;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
 
+use crate::ProposeError;
 use crate::leader_task::leader_task;
 use crate::state::core::Core;
 
@@ -19,8 +20,14 @@ pub(crate) async fn run(core: Core) {
     leader_task(core.replica(), CHECK_INTERVAL, |()| check(&core)).await;
 }
 
-/// Commits this core's quotas, unless they are in force.
 pub(crate) async fn check(core: &Core) {
+    if let Err(error) = commit(core).await {
+        tracing::warn!(%error, "failed to apply this core's quotas; will retry");
+    }
+}
+
+/// Commits this core's quotas, unless they are in force.
+pub(crate) async fn commit(core: &Core) -> Result<(), ProposeError> {
     let changed = core.read_local(|state| {
         let is_current = core.config().has_current_limits(state.view());
         let memory = SmallestMemory::of(state.view().members());
@@ -30,18 +37,17 @@ pub(crate) async fn check(core: &Core) {
         (is_current && *state.view().quotas() != quotas).then_some((quotas, memory))
     });
     let Some((quotas, memory)) = changed else {
-        return;
+        return Ok(());
     };
     core.read_local(|state| warn_of_small_nodes(core, state.view()));
     let command = Command::SetQuotas(quotas);
-    match core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
-        Ok(_) => tracing::info!(
-            ?quotas,
-            ?memory,
-            "applied this core's quotas to the cluster"
-        ),
-        Err(error) => tracing::warn!(%error, "failed to apply this core's quotas; will retry"),
-    }
+    core.propose_with_timeout(command, COMMIT_TIMEOUT).await?;
+    tracing::info!(
+        ?quotas,
+        ?memory,
+        "applied this core's quotas to the cluster"
+    );
+    Ok(())
 }
 
 /// Lowers the automatic quotas to what the disks have room for. See `docs/design/disk-space.md`.

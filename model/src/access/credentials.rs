@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use super::permissions::Client;
 use super::policy::Policy;
-use super::principal::{Method, Principal, WillAuthor};
+use super::principal::{Grant, Method, Principal, WillAuthor};
 use super::user::{PasswordHash, UserName};
 use crate::digest::RowHasher;
 use crate::ids::{Epoch, Revision, TenantId, Timestamp};
@@ -61,7 +61,9 @@ impl RevokedUser {
             Method::Password(hash) => !self.passwords.contains(hash),
             Method::Certificate => self.reinstated.is_some(),
             Method::Jwt(grant) | Method::Http(grant) => {
-                self.reinstated.is_some() && grant.issued.is_none_or(|issued| issued > self.time)
+                // A token that was valid at the revocation may be dated this late.
+                let latest = self.time.plus_millis(Grant::LEEWAY_MS);
+                self.reinstated.is_some() && grant.issued.is_none_or(|issued| issued > latest)
             }
         }
     }
@@ -83,6 +85,12 @@ impl Policy {
         from: &str,
     ) -> impl Iterator<Item = (&UserName, &RevokedUser)> + use<'_> {
         self.revoked_users.of_tenant(tenant, from)
+    }
+
+    /// Whether a revocation has ended the credentials with which `principal` logged in.
+    pub fn is_revoked(&self, principal: &Principal) -> bool {
+        let revoked = self.revoked_user(&principal.name);
+        revoked.is_some_and(|revoked| !revoked.accepts(&principal.method))
     }
 
     /// Whether a stored user has this name, and needs another password before it can log in.

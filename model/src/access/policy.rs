@@ -259,8 +259,7 @@ impl Policy {
     /// that is no longer valid, or if it has been revoked, or its tenant is not active. No login is accepted under the name of a
     /// sink or source, which release 0.3 allowed a stored user to have.
     pub fn accepts(&self, principal: &Principal) -> bool {
-        let revoked = self.revoked_user(&principal.name);
-        let is_revoked = revoked.is_some_and(|revoked| !revoked.accepts(&principal.method));
+        let is_revoked = self.is_revoked(principal);
         let is_active = self.tenants.is_active(principal.name.tenant());
         if is_revoked || !is_active || principal.name.is_connector() {
             return false;

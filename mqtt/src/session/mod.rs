@@ -424,6 +424,12 @@ impl Session {
         self.will.as_deref()
     }
 
+    /// Removes the will, so that it never becomes due.
+    pub fn cancel_will(&mut self) -> Option<Box<Will>> {
+        self.timers.stop(Timer::WillDelay);
+        self.will.take()
+    }
+
     pub fn queued_messages(&self) -> usize {
         self.outbound
             .as_ref()

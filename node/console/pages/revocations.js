@@ -40,11 +40,13 @@ function reinstate({ id }) {
     ],
     fields: field('undo', 'Undo the revocation', {
       type: 'checkbox',
-      hint: 'The revoked passwords and tokens work again, and their delayed messages are published.',
+      hint: 'This also forgets any earlier revocations of this name. All revoked passwords and tokens work again, and their delayed messages are published.',
     }),
     action: 'Reinstate',
     /** @param {{ undo: boolean }} values */
-    submit: ({ undo }) => api.post('revocations/reinstate', { name: id, undo }),
+    // The checkbox is the confirmation that an undo needs.
+    submit: ({ undo }) =>
+      api.post('revocations/reinstate', { name: id, undo }, { query: { force: undo } }),
     done: 'User reinstated',
   });
 }

@@ -301,6 +301,17 @@ async fn confirm_limits(node: &LocalNode, limits: &SessionsConfig) -> Result<(),
     })
 }
 
+/// The quotas are replicated, so they change only when the leader commits its own.
+async fn apply_quotas(node: &LocalNode) -> Result<(), Problem> {
+    let Ok(core) = node.core() else {
+        return Ok(());
+    };
+    core.apply_quotas().await.map_err(|error| {
+        let message = format!("the quotas are not in force yet: {error}");
+        Problem::new(Code::TryAgain, message)
+    })
+}
+
 /// Leaves out the nodes that do not respond.
 async fn check_everywhere(
     node: &LocalNode,
@@ -477,6 +488,7 @@ pub(super) async fn await_locally(
 ) -> Result<Option<Vec<String>>, Problem> {
     catch_up(node, revision).await?;
     sync(node).await?;
+    apply_quotas(node).await?;
     let problems = node.live_config.problems();
     Ok((!problems.is_empty()).then_some(problems))
 }
@@ -615,7 +627,8 @@ async fn reload(
         for disconnect in &disconnects {
             tracing::warn!("{disconnect}");
         }
-        confirm_limits(node, &limits).await.map(|()| reloaded)
+        confirm_limits(node, &limits).await?;
+        apply_quotas(node).await.map(|()| reloaded)
     };
     let reloaded = attempt.await.inspect_err(|problem| {
         let is_question = matches!(trigger, Trigger::Request) && problem.discards.is_some();

@@ -9,7 +9,7 @@ use quorate_admin::api::{
     RevocationPage, RevokeRequest, TenantParam, UserRevoked,
 };
 use quorate_admin::{JsonBody, PageRequest};
-use quorate_model::access::command::Edit;
+use quorate_model::access::command::{Edit, PolicyChange};
 use quorate_model::access::{RevokedUser, UserName};
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::ObjectId;
@@ -21,7 +21,7 @@ use quorate_model::topic::name::TopicName;
 use tokio::time::timeout;
 use utoipa_axum::routes;
 
-use super::access::{apply, blocking, local_policy, require_finalized, try_again};
+use super::access::{apply, blocking, current_policy, local_policy, require_finalized, try_again};
 use super::caller::Caller;
 use super::discard::{self, Loss};
 use super::local_node::{HandlerState, LocalNode, Router};
@@ -123,10 +123,10 @@ async fn revoke_user(
 /// Accept a revoked name again: by certificate, by the HTTP backend, and by later tokens.
 ///
 /// Its revoked passwords, earlier tokens, wills and delayed messages stay invalid, unless `undo` is
-/// set.
+/// set, which needs `force`.
 #[utoipa::path(
     post, path = "/api/v1/revocations/reinstate", tag = "access",
-    params(TenantParam),
+    params(DiscardOptions, TenantParam),
     request_body = ReinstateRequest,
     responses((status = OK, body = Applied), Problem)
 )]
@@ -142,6 +142,7 @@ async fn reinstate_user(
     }
     require_finalized(&node, "users cannot be reinstated").await?;
     let (target, edit) = if request.undo {
+        discard::check(&caller, cost_of_undo(&node, &name)).await?;
         (format!("{name} (undo)"), Edit::UndoRevocation { name })
     } else {
         (name.to_string(), Edit::ReinstateUser { name })
@@ -151,6 +152,30 @@ async fn reinstate_user(
         unconfirmed,
         held_back: None,
     }))
+}
+
+/// A name has one row for all its revocations, which does not show whether there were several. Every
+/// undo must therefore be confirmed.
+async fn cost_of_undo(node: &LocalNode, name: &UserName) -> Result<Loss, Problem> {
+    let policy = current_policy(node).await?;
+    if policy.revoked_user(name).is_none() {
+        // The edit is going to be rejected.
+        return Ok(Loss::default());
+    }
+    let mut undone = policy.clone();
+    undone.apply(PolicyChange::RevokedUserSet(name.clone(), None));
+    let released = held_back::count(node, &policy, Some(&undone), Authors::User(name)).await;
+    let released = match released {
+        None => String::new(),
+        Some(count) if !count.complete => String::from(", and its delayed messages are released"),
+        Some(count) if count.messages == 1 => String::from(", and 1 delayed message is released"),
+        Some(count) => format!(", and {} delayed messages are released", count.messages),
+    };
+    Ok(Loss::of_service(format!(
+        "this forgets the latest revocation of {:?} and any earlier ones: all passwords and tokens \
+         that they have ended work again{released}",
+        name.plain()
+    )))
 }
 
 /// What purging `name` would discard.

@@ -183,6 +183,10 @@ async fn rotation(
             AccessRejection::NoSuchUser(name),
         )));
     };
+    if policy.has_revoked_password(&name) {
+        let problem = Problem::usage("the current password has been revoked, and cannot be kept");
+        return Err(problem.with_hint("omit --keep-old, or `keep_old_seconds` in the API"));
+    }
     let hashing = blocking(move || {
         password::hash_like(&current, secret.expose().as_bytes()).map_err(Problem::usage)
     });

@@ -3,6 +3,7 @@
 use clap::Args;
 use quorate_admin::AdminClient;
 use quorate_admin::api::{Purged, ReinstateRequest, RevokeRequest};
+use quorate_model::access::UserName;
 
 use super::access::{count, note_held_back, note_unconfirmed};
 use super::page::PageArgs;
@@ -29,10 +30,12 @@ pub(super) struct RevokeArgs {
 pub(super) struct ReinstateArgs {
     /// Name, as shown by `quorate user revocations`
     name: String,
-    /// Forget the revocation: the revoked passwords and tokens work again, and their delayed
-    /// messages are published
+    /// Forget all revocations of the name: the revoked passwords and tokens work again, and their
+    /// delayed messages are published
     #[arg(long)]
     undo: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 pub(super) async fn revoke(
@@ -55,6 +58,12 @@ pub(super) async fn revoke(
     output.outcome(args.json, &revoked, &text)?;
     if revoked.stored_user {
         output.note("the user can log in again once it has a new password");
+    } else if revoked.id.starts_with(UserName::CLIENT_ID_PREFIX) {
+        output.warning(
+            "this refuses only the client ID: the same credentials work under another client ID, \
+             unless auth.jwt.claims or the backend binds them to this one; to end such a token, \
+             replace the key that signed it",
+        );
     } else {
         output.note(
             "no stored user has this name; its tokens and certificates are refused until `quorate \
@@ -86,12 +95,15 @@ pub(super) async fn reinstate(
         name: args.name,
         undo: args.undo,
     };
-    let applied = with_spinner(APPLYING, client.reinstate_user(&request), output).await?;
+    let send = async |client: &AdminClient| {
+        with_spinner(APPLYING, client.reinstate_user(&request), output).await
+    };
+    let applied = args.consent.request(client, output, send).await?;
     output.line(&format!("reinstated {}", one_line(&request.name)))?;
     if !request.undo {
         output.note(
-            "its revoked passwords and earlier tokens stay invalid, but any certificate of this \
-             name, and any token without `iat`, works again",
+            "its revoked passwords stay invalid, as do tokens issued until 10 seconds after the \
+             revocation; any certificate of this name, and any token without `iat`, works again",
         );
     }
     note_unconfirmed(&applied.unconfirmed, output);

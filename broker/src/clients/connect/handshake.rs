@@ -467,6 +467,14 @@ impl HandshakeHandler<'_> {
             let applicant = Applicant::new(key, &pending);
             return self.refuse(applicant, ReasonCode::Banned, &"the client is banned");
         }
+        if let Some(principal) = pending.identity.principal.as_deref()
+            && self.shared.policy.get().is_revoked(principal)
+        {
+            let name = recorded_part(principal.name.plain());
+            let detail = format!("these credentials of {name:?} have been revoked");
+            let applicant = Applicant::new(key, &pending);
+            return self.refuse(applicant, ReasonCode::NotAuthorized, &detail);
+        }
         let holder = pending.identity.holder();
         let session = self.sessions.find(&pending.params.client_id);
         let predecessor = session.and_then(|session| self.sessions[session].connection);

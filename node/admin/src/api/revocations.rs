@@ -54,8 +54,8 @@ pub struct Purged {
 pub struct ReinstateRequest {
     /// The name.
     pub name: String,
-    /// Whether to forget the revocation, so that the revoked passwords and tokens work again, and
-    /// their delayed messages are published.
+    /// Whether to forget all revocations of the name, so that the revoked passwords and tokens work
+    /// again, and their delayed messages are published.
     #[serde(default)]
     pub undo: bool,
 }

@@ -359,7 +359,7 @@ def stolen_login(trial):
         trial.administer("delayed", "cancel", "--all", "--yes")
     trial.administer("config", "unset", "quotas.max_delayed_bytes")
     trial.administer("acl", "remove", deployment.rule_id("devices/+/#"), "--yes")
-    trial.remedy("user", "reinstate", revoked, "--undo")
+    trial.remedy("user", "reinstate", revoked, "--undo", "--yes")
     for user in TECHNICIANS:
         trial.administer("user", "remove", user, "--yes")
 
