@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use super::permissions::Client;
 use super::policy::Policy;
-use super::principal::{Grant, Method, Principal, WillAuthor};
+use super::principal::{Method, Principal, WillAuthor};
 use super::user::{PasswordHash, UserName};
 use crate::digest::RowHasher;
 use crate::ids::{Epoch, Revision, TenantId, Timestamp};
@@ -61,9 +61,7 @@ impl RevokedUser {
             Method::Password(hash) => !self.passwords.contains(hash),
             Method::Certificate => self.reinstated.is_some(),
             Method::Jwt(grant) | Method::Http(grant) => {
-                // A token that was valid at the revocation may be dated this late.
-                let latest = self.time.plus_millis(Grant::LEEWAY_MS);
-                self.reinstated.is_some() && grant.issued.is_none_or(|issued| issued > latest)
+                self.reinstated.is_some() && grant.issued.is_none_or(|issued| issued > self.time)
             }
         }
     }

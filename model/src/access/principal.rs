@@ -41,11 +41,6 @@ pub struct Grant {
     pub issued: Option<Timestamp>,
 }
 
-impl Grant {
-    /// How far the clock of a token's issuer may be ahead. `exp` gets no leeway.
-    pub const LEEWAY_MS: u64 = 10_000;
-}
-
 impl Principal {
     pub fn grant(&self) -> Option<&Grant> {
         match &self.method {

@@ -200,7 +200,7 @@ impl LocalNode {
             ClusterHandle::Core(core)
                 if self.discovery.is_none() && core.phase() == Phase::Idle =>
             {
-                Some(super::problems::LOST_DATA.to_owned())
+                Some(problems::LOST_DATA.to_owned())
             }
             ClusterHandle::Core(core) => {
                 match (core.bootstrap_status().waiting_for, discovery_problem) {

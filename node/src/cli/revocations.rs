@@ -102,8 +102,8 @@ pub(super) async fn reinstate(
     output.line(&format!("reinstated {}", one_line(&request.name)))?;
     if !request.undo {
         output.note(
-            "its revoked passwords stay invalid, as do tokens issued until 10 seconds after the \
-             revocation; any certificate of this name, and any token without `iat`, works again",
+            "its revoked passwords and the tokens dated before the revocation stay invalid, but any \
+             certificate of this name, and any token without `iat`, works again",
         );
     }
     note_unconfirmed(&applied.unconfirmed, output);

@@ -29,6 +29,8 @@ use crate::login::{Login, Voucher, timestamp};
 use crate::server::{ConfigKeys, Server};
 use crate::template::Template;
 
+/// How far the issuer's clock may be ahead. `exp` gets no leeway.
+const LEEWAY_MS: u64 = 10_000;
 const WRONG_SIGNATURE: TokenError = TokenError::Invalid("wrong signature or algorithm");
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a key must be missing from the key set before its clients are disconnected, unless
@@ -408,7 +410,7 @@ pub(crate) fn check_period(claims: &Object, now: Timestamp) -> Result<(), &'stat
         return Err("expired");
     }
     let start = time_claim(claims, "nbf")?.max(time_claim(claims, "iat")?);
-    if start > Some(now.plus_millis(Grant::LEEWAY_MS)) {
+    if start > Some(now.plus_millis(LEEWAY_MS)) {
         return Err("not valid yet");
     }
     Ok(())

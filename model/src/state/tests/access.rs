@@ -338,22 +338,6 @@ fn new_credentials_revive_nothing_of_a_revoked_user() {
 }
 
 #[test]
-fn revocation_ends_the_tokens_of_an_issuer_whose_clock_is_ahead() {
-    let mut cluster = cluster_at(4);
-    cluster.accepts(edit(Edit::RevokeUser { name: name("ann") }));
-    cluster.accepts(edit(Edit::ReinstateUser { name: name("ann") }));
-    let policy = cluster.policy();
-    let revoked_at = policy.revoked_user(&name("ann")).unwrap().time;
-    for (ahead_ms, is_accepted) in [(10_000, false), (10_001, true)] {
-        let token = ann(Method::Jwt(Box::new(Grant {
-            issued: Some(revoked_at.plus_millis(ahead_ms)),
-            ..Grant::default()
-        })));
-        assert_eq!(policy.accepts(&token), is_accepted);
-    }
-}
-
-#[test]
 fn second_revocation_keeps_the_passwords_of_the_first() {
     let mut cluster = TestCluster::formed();
     for password in ["a", "b"] {
