@@ -121,6 +121,35 @@ async fn answer(stream: &mut impl Stream, response: &str) -> String {
 }
 
 #[tokio::test]
+async fn only_a_connection_with_an_abandoned_request_is_reset() {
+    let peer = Peer::bind().await;
+    let client = direct_client(&peer.url());
+    let mut rest = Vec::new();
+
+    let receive = async {
+        let mut stream = peer.accept().await;
+        answer(&mut stream, "").await;
+        stream
+    };
+    let mut stream = tokio::select! {
+        result = get(&client, "/") => panic!("{result:?}"),
+        stream = receive => stream,
+    };
+    let error = stream.read_to_end(&mut rest).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::ConnectionReset);
+
+    let respond = async {
+        let mut stream = peer.accept().await;
+        answer(&mut stream, OK).await;
+        stream
+    };
+    let (body, mut stream) = tokio::join!(get(&client, "/"), respond);
+    assert_eq!(body.unwrap(), "ok");
+    client.close_idle();
+    assert_eq!(stream.read_to_end(&mut rest).await.unwrap(), 0);
+}
+
+#[tokio::test]
 async fn https_is_tunnelled_and_only_the_proxy_sees_its_credentials() {
     let peer = Peer::bind().await;
     let certificate = Certificate::generate();

@@ -37,6 +37,8 @@ const REJECTED: &str = r#"{"n":3}"#;
 const HANGING: &str = r#"{"n":4}"#;
 /// The target responds as if the request had exceeded its rate.
 const THROTTLED: &str = r#"{"n":6}"#;
+/// The target blames itself, as for a missing privilege.
+const FORBIDDEN: &str = r#"{"n":42}"#;
 /// The target finds fault with its data.
 const INVALID: &str = r#"{"n":5,"items":[1]}"#;
 /// The sink cannot encode its outputs, so it does not wait for the target.
@@ -228,6 +230,7 @@ impl Sink for Rig {
                 .or(has(INVALID).then_some(Fault::Invalid))
                 .or(has(FAILING).then_some(Fault::Ambiguous))
                 .or(has(THROTTLED).then_some(Fault::Overloaded))
+                .or(has(FORBIDDEN).then_some(Fault::Unavailable))
                 .or(has(REJECTED).then_some(Fault::Rejected));
             if let Some(fault) = fault {
                 return Err(SendError {
@@ -779,6 +782,22 @@ async fn unanswered_requests_from_many_addresses_leave_turns_for_a_split_batch()
         assert!(rig.has_accepted(good));
     })
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_of_all_publishers_is_split_although_the_target_blames_itself() {
+    for payload in [FORBIDDEN, THROTTLED] {
+        for bad in [0, 7] {
+            let rig = Rig::new(BATCHED);
+            for publisher in 0..20 {
+                let first = if publisher == bad { payload } else { GOOD };
+                rig.shard().append(publisher, first);
+            }
+            rig.publish(20, 40, GOOD);
+            rig.run(wait(120)).await;
+            assert_eq!(rig.totals(), (19 * 3, 0), "{payload} of {bad}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,9 +1,14 @@
 """The PostgreSQL sink."""
 
+import socket
+import threading
 from base64 import b64encode
+from contextlib import suppress
 
 import pytest
 
+from quorate_e2e.cluster import HOST
+from quorate_e2e.connectors import TIMEOUT_SECONDS
 from quorate_e2e.rig import BINARY_PAYLOAD, numbered
 from quorate_e2e.servers import Postgres
 
@@ -266,6 +271,123 @@ def test_upsert_keeps_every_row_with_a_null_key(rig, postgres):
     sink = table_sink(rig, postgres, "n integer, k text UNIQUE", fields, upsert_key="k")
     rig.deliver(sink, *({"n": n} for n in range(10)))
     assert len(read_rows(rig, postgres)) == 10
+
+
+def add_trigger(rig, postgres, body):
+    postgres.query(
+        f"CREATE FUNCTION {rig.name}_f() RETURNS trigger LANGUAGE plpgsql "
+        f"AS $$BEGIN {body}; RETURN NEW; END$$; "
+        f"CREATE TRIGGER t BEFORE INSERT ON {rig.name} FOR EACH ROW EXECUTE FUNCTION {rig.name}_f()"
+    )
+
+
+def test_upsert_keeps_the_order_of_a_publishers_keys(rig, postgres):
+    columns = "k text PRIMARY KEY, id text, n integer UNIQUE"
+    fields = "payload.k AS k, id, payload.n AS n"
+    sink = table_sink(rig, postgres, columns, fields, upsert_key="k", upsert_version="id")
+    rig.deliver(sink, {"k": "z", "n": 1})
+    rig.deliver(sink, {"k": "z", "n": 2}, {"k": "a", "n": 1})
+    assert read_rows(rig, postgres, "k, n") == [["a", "1"], ["z", "2"]]
+    rig.assert_dead_letters(sink)
+
+
+@pytest.mark.parametrize("options", [{}, {"upsert_version": "n"}], ids=["last", "version"])
+def test_trigger_sees_every_row_of_an_upsert(rig, postgres, options):
+    postgres.query(f"CREATE TABLE {rig.name} (k text PRIMARY KEY, n integer)")
+    add_trigger(rig, postgres, "IF NEW.n > 100 THEN RETURN NULL; END IF")
+    sql = rule(rig, "payload.k AS k, payload.n AS n")
+    sink = rig.sink(postgres.url, table=rig.name, sql=sql, upsert_key="k", **options)
+    rig.deliver(sink, *({"k": "a", "n": n} for n in (10, 21, 999)))
+    assert read_rows(rig, postgres) == [["a", "21"]]
+    rig.assert_dead_letters(sink)
+
+
+def test_row_for_which_a_trigger_misses_a_table_becomes_a_dead_letter(rig, postgres):
+    sink = table_sink(rig, postgres, "payload text", "payload", max_attempts="2")
+    add_trigger(rig, postgres, "IF NEW.payload = 'bad' THEN PERFORM FROM missing; END IF")
+    rig.deliver(sink, "a", "bad", "b")
+    assert read_rows(rig, postgres) == [["a"], ["b"]]
+    rig.assert_dead_letters(sink, "42P01")
+
+
+def test_locked_row_holds_up_only_its_publisher(rig, postgres):
+    columns = "k text PRIMARY KEY, n integer"
+    options = {"upsert_key": "k", "upsert_version": "n", "timeout": "1s", "max_attempts": "1"}
+    sink = table_sink(rig, postgres, columns, "payload.k AS k, payload.n AS n", **options)
+    # As if another session held that row.
+    add_trigger(rig, postgres, "IF NEW.k = 'b' THEN RAISE lock_not_available; END IF")
+    sink.run("pause")
+    for key in "abc":
+        rig.client().publish(rig.topic, {"k": key, "n": 1}, {"k": key, "n": 2})
+    sink.run("resume")
+    others = [["a", "2"], ["c", "2"]]
+    sink.wait_until("stores the others", lambda: read_rows(rig, postgres) == others)
+    postgres.query(f"DROP TRIGGER t ON {rig.name}")
+    sink.wait_drained()
+    assert len(read_rows(rig, postgres)) == 3
+    rig.assert_dead_letters(sink)
+
+
+class DelayingRelay:
+    """Can withhold what the open connections send, and deliver it after the client has left."""
+
+    def __init__(self, port, cleanup):
+        self.server_port = port
+        self.listener = cleanup.enter_context(socket.create_server((HOST, 0)))
+        self.port = self.listener.getsockname()[1]
+        self.links = []
+        self.withheld = {}
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def accept(self):
+        with suppress(OSError):
+            while True:
+                client, _ = self.listener.accept()
+                server = socket.create_connection((HOST, self.server_port))
+                responses = threading.Thread(target=self.copy, args=(server, client), daemon=True)
+                self.links.append((server, responses))
+                responses.start()
+                threading.Thread(target=self.copy, args=(client, server), daemon=True).start()
+
+    def copy(self, source, target):
+        with suppress(OSError):
+            while data := source.recv(65536):
+                if target in self.withheld:
+                    self.withheld[target] += data
+                    continue
+                with suppress(OSError):
+                    target.sendall(data)
+
+    def withhold(self):
+        self.withheld = {server: b"" for server, _ in self.links}
+
+    def deliver(self):
+        """Returns when the server has closed those connections."""
+        for server, responses in self.links:
+            if data := self.withheld.get(server):
+                server.sendall(data)
+                server.shutdown(socket.SHUT_WR)
+                responses.join(TIMEOUT_SECONDS)
+                assert not responses.is_alive()
+
+
+def test_abandoned_upsert_that_arrives_late_replaces_no_newer_row(rig, postgres, cleanup):
+    relay = DelayingRelay(postgres.port, cleanup)
+    url = postgres.url.replace(f":{postgres.port}/", f":{relay.port}/")
+    postgres.query(f"CREATE TABLE {rig.name} (topic text PRIMARY KEY, payload text)")
+    sql = rule(rig, "topic, payload")
+    sink = rig.sink(url, table=rig.name, sql=sql, upsert_key="topic", timeout="2s")
+
+    def store(payload):
+        rig.publish(payload)
+        sink.wait_until("stores it", lambda: read_rows(rig, postgres, "payload") == [[payload]])
+
+    store("first")
+    relay.withhold()
+    store("old")
+    store("new")
+    relay.deliver()
+    assert read_rows(rig, postgres, "payload") == [["new"]]
 
 
 def test_slow_table_gets_statements_that_finish_in_time(rig, postgres):
