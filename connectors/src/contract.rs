@@ -136,6 +136,9 @@ pub struct SendError {
     pub needs_pacing: bool,
     /// The server or a proxy denies access, perhaps only to this node's address.
     pub is_denial: bool,
+    /// The cause may concern only some publishers, as with a locked row, so the others should not
+    /// wait with them.
+    pub may_be_partial: bool,
 }
 
 impl SendError {
@@ -146,6 +149,7 @@ impl SendError {
             retry_after: Duration::ZERO,
             needs_pacing: false,
             is_denial: false,
+            may_be_partial: false,
         }
     }
 }

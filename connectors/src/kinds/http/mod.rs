@@ -458,6 +458,7 @@ impl HttpSink {
             retry_after: pause.min(MAX_PAUSE),
             needs_pacing: fault == Fault::Overloaded && pause.is_zero(),
             is_denial: DENIALS.contains(&status.as_u16()),
+            may_be_partial: false,
         })
     }
 }

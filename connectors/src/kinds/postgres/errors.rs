@@ -2,7 +2,7 @@
 
 use quorate_postgres::is_out_of_connections;
 use tokio_postgres::Error;
-use tokio_postgres::error::DbError;
+use tokio_postgres::error::{DbError, SqlState};
 
 use crate::contract::{Fault, Outcome, SendError, Unavailable};
 
@@ -17,10 +17,13 @@ pub(super) const NO_PRIVILEGE: &str = "42501";
 
 pub(super) fn classify(error: Error) -> SendError {
     match error.as_db_error() {
-        Some(error) => SendError::new(
-            fault_of(error),
-            reason(error.code().code(), error.message()),
-        ),
+        Some(error) => {
+            let code = error.code();
+            SendError {
+                may_be_partial: *code == SqlState::LOCK_NOT_AVAILABLE,
+                ..SendError::new(fault_of(error), reason(code.code(), error.message()))
+            }
+        }
         None => SendError::new(Fault::Ambiguous, Unavailable::from(error).reason),
     }
 }
@@ -28,6 +31,7 @@ pub(super) fn classify(error: Error) -> SendError {
 /// For a step that involves no row.
 pub(super) fn blame_server(error: Error) -> SendError {
     let mut error = classify(error);
+    error.may_be_partial = false;
     if error.fault != Fault::Overloaded {
         error.fault = Fault::Unavailable;
     }
@@ -80,8 +84,6 @@ fn fault_of_code(code: &str) -> Fault {
 
 #[cfg(test)]
 mod tests {
-    use tokio_postgres::error::SqlState;
-
     use super::*;
 
     #[test]

@@ -23,6 +23,7 @@ use futures::future::{join, join3};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_postgres::Error;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 
 use self::errors::{blame_server, blames_statement, classify, may_blame_row, rejection};
@@ -243,7 +244,7 @@ impl Table<'_> {
             match self.transaction(connection, insert).await {
                 Ok(_) => return Ok(Rejections::new()),
                 Err(error) if may_blame_row(&error) => rejection = Some(error),
-                Err(error) => return Err(self.classify(error)),
+                Err(error) => return Err(self.diagnose(connection, plan, error).await),
             }
         }
         let isolating = Box::pin(isolate(connection, plan, &parameters));
@@ -256,10 +257,28 @@ impl Table<'_> {
         if let Some(rejection) = rejection.filter(|_| blames_statement(&error)) {
             error = rejection;
         }
-        if may_blame_row(&error) {
-            self.check(connection, plan).await?;
+        Err(self.diagnose(connection, plan, error).await)
+    }
+
+    /// A row can cause an error that seems to be the statement's, as when a trigger derives a table's
+    /// name from it. The statement then works without rows.
+    async fn diagnose(&self, connection: &Connection, plan: &Plan, error: Error) -> SendError {
+        let is_rejection = may_blame_row(&error);
+        if !is_rejection && !blames_statement(&error) {
+            return classify(error);
         }
-        Err(self.classify(error))
+        if let Err(error) = self.check(connection, plan).await {
+            return error;
+        }
+        if is_rejection {
+            return classify(error);
+        }
+        // Some privileges are checked only for a row, such as that on a sequence.
+        let mut fault = Fault::Ambiguous;
+        if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
+            fault = self.schema_fault;
+        }
+        SendError::new(fault, classify(error).reason)
     }
 
     /// Renews an ageing plan in the same round trip, so that a busy sink never waits for one.
@@ -326,13 +345,6 @@ impl Table<'_> {
         let plan = Arc::new(plan.map_err(|reason| SendError::new(self.schema_fault, reason))?);
         *self.plan.lock() = Some((Instant::now(), Arc::clone(&plan)));
         Ok(plan)
-    }
-
-    fn classify(&self, error: Error) -> SendError {
-        if blames_statement(&error) && !may_blame_row(&error) {
-            return self.blame_table(error);
-        }
-        classify(error)
     }
 
     fn blame_table(&self, error: Error) -> SendError {

@@ -20,6 +20,8 @@ const SPLIT_WAYS: usize = 8;
 const MIN_SHRUNK_MESSAGES: usize = 32;
 /// A request is split after this many strikes, even if the target blames itself.
 const SPLIT_STRIKES: u32 = 3;
+/// Until then, one lane leaves it each time that it has failed this often.
+const DETACH_FAILURES: u32 = 5;
 /// The longest backoff after a strike, if retries fill the window or follow a dead letter.
 const HURRIED_BACKOFF: Duration = Duration::from_millis(250);
 /// A sink with a `max_rate` spreads each second's messages over at least this many requests.
@@ -676,7 +678,8 @@ impl Scheduler {
         let may_be_one_message = match error.fault {
             Fault::Rejected | Fault::Invalid | Fault::Ambiguous | Fault::Stalled => true,
             Fault::Overloaded | Fault::Full | Fault::Unavailable => {
-                history.strikes >= SPLIT_STRIKES
+                let has_bystanders = error.may_be_partial && request.only_lane().is_none();
+                has_bystanders || history.strikes >= SPLIT_STRIKES
             }
         };
         if may_be_one_message && !is_single {
@@ -713,10 +716,39 @@ impl Scheduler {
             return Some(error);
         }
         let due = allowed.max(now + self.pause(&request, &error, random));
-        if let Some(request) = self.prune(request, removed, due, allowed) {
+        if let Some(mut request) = self.prune(request, removed, due, allowed) {
+            // With `Full`, the sink has already tried each lane.
+            if error.fault != Fault::Full && history.failures.is_multiple_of(DETACH_FAILURES) {
+                self.detach_lane(&mut request, random, allowed);
+            }
             self.backing_off.insert((due, attempt), (request, allowed));
         }
         Some(error)
+    }
+
+    /// Lets a random one of a failed request's lanes go on alone. If the request has all publishers,
+    /// nothing else can show that the target works, and so cause the strikes that split it. Splitting
+    /// it without them would multiply the requests to a target that limits their rate.
+    fn detach_lane(&mut self, request: &mut Request, random: u64, allowed: Instant) {
+        if request.only_lane().is_some() {
+            return;
+        }
+        let lanes: Vec<LaneKey> = request.lanes().map(|lane| lane[0].lane).collect();
+        let lane = lanes[random as usize % lanes.len()];
+        let messages: Vec<Loaded> = request
+            .messages
+            .extract_if(.., |message| message.lane == lane)
+            .collect();
+        // A verdict must rest on the message's own failures.
+        let mut history = request.history.of_successor();
+        history.first = request.history.first;
+        if request.messages.len() == 1 {
+            request.history = history;
+        }
+        let offset = messages[0].offset;
+        self.window.put_back(messages);
+        self.resting
+            .insert((allowed, lane), Pace::Resuming { offset, history });
     }
 
     /// The backoff starts again with the first strike, so that the verdict takes a bounded time.
