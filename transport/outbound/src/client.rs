@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,6 +48,8 @@ struct Pool {
 
 struct Connection {
     sender: SendRequest<Full<Bytes>>,
+    /// Shared with the socket, which the driver owns.
+    awaits_response: Arc<AtomicBool>,
     _driver: AbortOnDropHandle<hyper::Result<()>>,
 }
 
@@ -192,8 +195,10 @@ impl HttpClient {
         mut connection: Connection,
         request: Request<Bytes>,
     ) -> Result<Response<Body>, HttpError> {
+        connection.awaits_response.store(true, Ordering::Relaxed);
         let response = connection.sender.send_request(request.map(Full::new)).await;
         let response = response.map_err(|error| self.pool.exchange_error(&error))?;
+        connection.awaits_response.store(false, Ordering::Relaxed);
         let connector = &self.pool.connector;
         if connector.is_proxy_error(response.status(), response.headers()) {
             return Err(self.proxy_error(response.status()));
@@ -214,11 +219,13 @@ impl fmt::Display for HttpClient {
 
 impl Pool {
     async fn open(&self) -> Result<Connection, HttpError> {
-        let stream = self.connector.open().await?;
+        let awaits_response = Arc::new(AtomicBool::new(false));
+        let stream = self.connector.open(Arc::clone(&awaits_response)).await?;
         let parts = handshake(TokioIo::new(stream)).await;
         let (sender, driver) = parts.map_err(|error| self.exchange_error(&error))?;
         Ok(Connection {
             sender,
+            awaits_response,
             _driver: AbortOnDropHandle::new(tokio::spawn(driver)),
         })
     }

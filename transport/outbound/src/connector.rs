@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fmt, io};
@@ -26,6 +27,7 @@ use tower_service::Service;
 use crate::error::{HttpError, flatten};
 use crate::proxy::{InvalidProxy, Proxies, bare_host};
 use crate::reach::Reach;
+use crate::socket::Socket;
 use crate::tls::{TlsOptions, explain_handshake_error};
 
 /// For connecting through a proxy, including TLS. Shorter than a sink's connection test and its
@@ -111,25 +113,32 @@ impl Connector {
         matches!(self.route, Route::Forwarded(_))
     }
 
-    pub(crate) async fn open(&self) -> Result<Box<dyn Stream>, HttpError> {
+    /// See [`Socket`] for `awaits_response`.
+    pub(crate) async fn open(
+        &self,
+        awaits_response: Arc<AtomicBool>,
+    ) -> Result<Box<dyn Stream>, HttpError> {
         if !self.is_proxied() {
-            return self.open_stream().await;
+            return self.open_stream(awaits_response).await;
         }
-        let result = timeout(PROXY_TIMEOUT, self.open_stream()).await;
+        let result = timeout(PROXY_TIMEOUT, self.open_stream(awaits_response)).await;
         result.map_err(|elapsed| HttpError::Connect {
             server: self.to_string(),
             source: elapsed.into(),
         })?
     }
 
-    async fn open_stream(&self) -> Result<Box<dyn Stream>, HttpError> {
-        let stream = self
-            .open_route()
-            .await
-            .map_err(|source| HttpError::Connect {
-                server: self.to_string(),
-                source,
-            })?;
+    async fn open_stream(
+        &self,
+        awaits_response: Arc<AtomicBool>,
+    ) -> Result<Box<dyn Stream>, HttpError> {
+        let stream =
+            self.open_route(awaits_response)
+                .await
+                .map_err(|source| HttpError::Connect {
+                    server: self.to_string(),
+                    source,
+                })?;
         let Some((tls, name)) = &self.tls else {
             return Ok(stream);
         };
@@ -142,7 +151,7 @@ impl Connector {
         }
     }
 
-    async fn open_route(&self) -> io::Result<Box<dyn Stream>> {
+    async fn open_route(&self, awaits_response: Arc<AtomicBool>) -> io::Result<Box<dyn Stream>> {
         let stream = match &self.route {
             Route::Unix(socket) => return Ok(Box::new(UnixStream::connect(socket).await?)),
             Route::Direct(reach) => open_tcp(&self.url, reach).await?,
@@ -150,7 +159,10 @@ impl Connector {
             Route::Tunnel(proxy) => open_tunnel(proxy, &self.url).await?,
             Route::Unusable(error) => return Err(io::Error::other(*error)),
         };
-        Ok(Box::new(stream))
+        Ok(Box::new(Socket {
+            stream,
+            awaits_response,
+        }))
     }
 
     /// Gives the URI the form that the route needs, and adds a `Host` header unless there is one.

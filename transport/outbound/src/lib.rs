@@ -21,6 +21,7 @@ mod error;
 mod proxy;
 mod reach;
 mod resolver;
+mod socket;
 #[cfg(test)]
 mod tests;
 mod tls;

@@ -12,7 +12,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join_all, join3};
+use futures::future::{join, join_all, join3};
 use parking_lot::Mutex;
 use quorate_outbound::{Reach, TlsError, TlsOptions, Trust};
 use tokio::time::Instant;
@@ -212,6 +212,25 @@ impl<Permit> Connection<Permit> {
         // After an error, this rolls back.
         let commit = self.client.batch_execute("COMMIT");
         let (begun, result, committed) = join3(begin, statements, commit).await;
+        begun?;
+        let value = result?;
+        committed?;
+        Ok(value)
+    }
+
+    /// Like [`Self::transaction`], but takes a second round trip for the commit, so that it cannot
+    /// overwrite what a later transaction has written.
+    ///
+    /// The network or a proxy can deliver a request long after the caller has abandoned it. Here,
+    /// late statements are never committed, and a late commit is of rows that are still locked.
+    pub async fn ordered_transaction<T>(
+        &self,
+        statements: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let begin = self.client.batch_execute(&self.begin);
+        let (begun, result) = join(begin, statements).await;
+        // After an error, this rolls back.
+        let committed = self.client.batch_execute("COMMIT").await;
         begun?;
         let value = result?;
         committed?;

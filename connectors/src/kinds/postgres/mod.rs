@@ -300,7 +300,11 @@ impl Table<'_> {
             let (renewed, result) = join(renewal, statements).await;
             renewed.and(result)
         };
-        connection.transaction(Box::pin(both)).await
+        let both = Box::pin(both);
+        if self.spec.needs_total_order() {
+            return connection.ordered_transaction(both).await;
+        }
+        connection.transaction(both).await
     }
 
     /// Inserting nothing checks the statement and the privileges.
