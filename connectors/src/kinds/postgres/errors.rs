@@ -6,9 +6,9 @@ use tokio_postgres::error::{DbError, SqlState};
 
 use crate::contract::{Fault, Outcome, SendError, Unavailable};
 
-/// The classes that blame a row: data, constraints, views' checks, limits, and an exception that a
-/// trigger raises.
-pub(super) const ROW_CLASSES: [&str; 5] = ["22", "23", "44", "54", "P0"];
+/// The classes that blame a row: a key that one upsert repeats, data, constraints, views' checks,
+/// limits, and an exception that a trigger raises.
+pub(super) const ROW_CLASSES: [&str; 6] = ["21", "22", "23", "44", "54", "P0"];
 /// These blame a row if the statement works without one. They come from the input functions of
 /// types such as `tsvector`, `ltree` and PostGIS's `geometry`.
 pub(super) const INPUT_CODES: [&str; 3] = ["42601", "42622", "XX000"];

@@ -15,7 +15,8 @@ mod pool;
 mod presence;
 mod values;
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -202,7 +203,7 @@ impl Table<'_> {
         if rows.is_empty() {
             return Ok(());
         }
-        sort_by_key(&mut rows, &plan.conflict);
+        sort_by_key(&mut rows, &plan);
         let mut inserted = self.insert(connection, &plan, &rows).await;
         let is_all_rejected = match &inserted {
             Ok(rejections) => rejections.len() == rows.len(),
@@ -239,7 +240,9 @@ impl Table<'_> {
         let parameters = parameters(&arrays);
         let rejected_at = *self.rejected_at.lock();
         let mut rejection = None;
-        if rejected_at.is_none_or(|time| time.elapsed() >= REJECTION_MEMORY) {
+        let expects_rejection = rejected_at.is_some_and(|time| time.elapsed() < REJECTION_MEMORY);
+        let needs_steps = plan.observes_order && plan.has_plpgsql && repeats_key(rows, plan);
+        if !expects_rejection && !needs_steps {
             let insert = connection.client.execute_typed(&plan.insert, &parameters);
             match self.transaction(connection, insert).await {
                 Ok(_) => return Ok(Rejections::new()),
@@ -392,17 +395,53 @@ async fn isolate(
 
 /// Concurrent upserts must lock their rows in the same order, or they would deadlock. Those without
 /// a version are not concurrent.
-fn sort_by_key(rows: &mut [Row<'_>], conflict: &Conflict) {
-    if let Conflict::Replace {
+///
+/// If the table observes the order, each publisher's rows stay together, at the place of the first.
+fn sort_by_key(rows: &mut [Row<'_>], plan: &Plan) {
+    let Conflict::Replace {
         key,
         version: Some(_),
-    } = conflict
-    {
-        rows.sort_by(|(_, left), (_, right)| {
-            let left = key.iter().map(|index| &left[*index]);
-            left.cmp(key.iter().map(|index| &right[*index]))
-        });
+    } = &plan.conflict
+    else {
+        return;
+    };
+    if !plan.observes_order {
+        rows.sort_by(|(_, left), (_, right)| key_cells(left, key).cmp(key_cells(right, key)));
+        return;
     }
+    let mut first_keys = BTreeMap::<u64, Vec<Option<String>>>::new();
+    for (delivery, cells) in rows.iter() {
+        let first_key = || {
+            key_cells(cells, key)
+                .map(|cell| cell.map(str::to_owned))
+                .collect()
+        };
+        first_keys
+            .entry(delivery.message.publisher())
+            .or_insert_with(first_key);
+    }
+    rows.sort_by_cached_key(|(delivery, _)| first_keys.get(&delivery.message.publisher()));
+}
+
+/// Compares text, so the server may find further keys to be equal.
+fn repeats_key(rows: &[Row<'_>], plan: &Plan) -> bool {
+    let Conflict::Replace { key, .. } = &plan.conflict else {
+        return false;
+    };
+    let mut seen = BTreeSet::<Vec<Option<&str>>>::new();
+    for (_, cells) in rows {
+        if !seen.insert(key_cells(cells, key).collect()) {
+            return true;
+        }
+    }
+    false
+}
+
+fn key_cells<'a>(
+    cells: &'a [Option<Cow<'a, str>>],
+    key: &'a [usize],
+) -> impl Iterator<Item = Option<&'a str>> {
+    key.iter().map(move |index| cells[*index].as_deref())
 }
 
 fn transpose<'a>(plan: &Plan, rows: &'a [Row<'_>]) -> Vec<Vec<Option<&'a str>>> {

@@ -76,10 +76,23 @@ const METRICS: Layout = Layout {
 /// Returns a [`Description`] as JSON. A type has no length, because a cast would truncate a value
 /// where an assignment rejects it. No column counts as mandatory if a rewrite rule or a `BEFORE
 /// INSERT` row trigger (`tgtype` 7), also of a partition, could fill it. TimescaleDB's fills none.
+/// `tgtype` 20 stands for `INSERT` or `UPDATE`.
 pub(super) const DESCRIBE: &str = "SELECT json_build_object(
     'table', (SELECT string_agg(quote_ident(part), '.') FROM unnest(parse_ident($1)) part),
     'exists', to_regclass($1) IS NOT NULL,
     'has_row_security', row_security_active(to_regclass($1)::oid) IS TRUE,
+    'has_plpgsql', EXISTS (
+        SELECT FROM pg_language WHERE lanname = 'plpgsql' AND has_language_privilege(oid, 'USAGE')),
+    'observes_order', EXISTS (
+        WITH RECURSIVE tree (member) AS (SELECT to_regclass($1)::oid
+            UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = member)
+        SELECT FROM tree JOIN pg_class ON pg_class.oid = member
+        WHERE relkind NOT IN ('r', 'p')
+        OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND tgtype & 20 <> 0
+            AND NOT tgisinternal AND tgenabled <> 'D' AND tgname <> 'ts_insert_blocker')
+        OR EXISTS (SELECT FROM pg_constraint WHERE conrelid = member AND confrelid = member)
+        OR 1 < (SELECT count(*) FROM pg_index
+            WHERE indrelid = member AND (indisunique OR indisexclusion))),
     'columns', ARRAY(
         SELECT json_build_array(attname, quote_ident(attname), format_type(atttypid, -1))
         FROM pg_attribute WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped
@@ -115,6 +128,8 @@ pub(super) struct Description {
     table: String,
     pub(super) exists: bool,
     has_row_security: bool,
+    has_plpgsql: bool,
+    observes_order: bool,
     /// The name, the quoted name and the type.
     columns: Vec<(String, String, String)>,
     /// Every row that omits one of these is rejected.
@@ -136,6 +151,11 @@ pub(super) struct Plan {
     pub(super) table: String,
     pub(super) columns: Vec<Column>,
     pub(super) conflict: Conflict,
+    /// A trigger, or a constraint between rows other than the key, could tell if the rows of an
+    /// upsert were reordered or merged. `insert` then fails if it changes a row twice.
+    pub(super) observes_order: bool,
+    /// Whether the user may run `isolate`.
+    pub(super) has_plpgsql: bool,
     /// Inserts all rows or none. It takes one array of text for each column.
     pub(super) insert: String,
     /// Takes the same arrays, and opens a cursor over their chunks: a `DO` block has no parameters.
@@ -244,10 +264,12 @@ impl<'a> TableSpec<'a> {
         let slices = list(&columns, |number, _| {
             format!("quorate_chunk.c{number}[quorate_done + 1:quorate_done + quorate_step]")
         });
-        let insert_slice = insert_statement(table, &columns, &conflict, &slices);
+        let insert_slice = insert_statement(description, &columns, &conflict, &slices);
         Ok(Plan {
             table: table.clone(),
-            insert: insert_statement(table, &columns, &conflict, &parameters),
+            observes_order: description.observes_order,
+            has_plpgsql: description.has_plpgsql,
+            insert: insert_statement(description, &columns, &conflict, &parameters),
             declare: declare_statement(&columns),
             isolate: isolate_statement(&insert_slice, description.has_row_security),
             columns,
@@ -356,7 +378,13 @@ fn default_layout(settings: &Settings) -> &'static Layout {
 }
 
 /// `arrays` has an expression for each column.
-fn insert_statement(table: &str, columns: &[Column], conflict: &Conflict, arrays: &str) -> String {
+fn insert_statement(
+    description: &Description,
+    columns: &[Column],
+    conflict: &Conflict,
+    arrays: &str,
+) -> String {
+    let table = &description.table;
     let names = list(columns, |_, column| column.quoted.clone());
     let casts = list(columns, |_, column| {
         format!("{0}::{1} AS {0}", column.quoted, column.type_name)
@@ -388,10 +416,13 @@ fn insert_statement(table: &str, columns: &[Column], conflict: &Conflict, arrays
     let assignments = list(columns, |_, column| {
         format!("{0} = excluded.{0}", column.quoted)
     });
+    let update = format!("ON CONFLICT ({key}) DO UPDATE SET {assignments} {condition}");
+    if description.observes_order {
+        return format!("{plain} {update}");
+    }
     format!(
         "{insert} SELECT {names} FROM (SELECT DISTINCT ON ({group}) {casts}, quorate_order \
-         FROM {batch} ORDER BY {order}, quorate_order DESC) latest ORDER BY quorate_order \
-         ON CONFLICT ({key}) DO UPDATE SET {assignments} {condition}"
+         FROM {batch} ORDER BY {order}, quorate_order DESC) latest ORDER BY quorate_order {update}"
     )
 }
 
@@ -483,6 +514,8 @@ mod tests {
             table: String::from("t"),
             exists: true,
             has_row_security: false,
+            has_plpgsql: true,
+            observes_order: false,
             columns: names.map(column).to_vec(),
             mandatory_columns: Vec::new(),
             unique_keys: Vec::new(),
