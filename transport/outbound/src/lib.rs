@@ -9,6 +9,7 @@
 //! | `resolver` | [`Resolver`]: name lookups, apart from other blocking work. |
 //! | `reach` | [`Reach`]: the addresses that a client may connect to. |
 //! | `connector` | Opens a stream to a server: directly, through a proxy or over a Unix socket. |
+//! | `socket` | Resets a TCP connection whose request is abandoned. |
 //! | `client`, `error` | [`HttpClient`] and its failures. |
 //!
 //! Nothing here is generic and every future is boxed, so that hyper's client is compiled once, in
