@@ -263,7 +263,7 @@ impl Table<'_> {
         Err(self.diagnose(connection, plan, error).await)
     }
 
-    /// A row can cause an error that seems to be the statement's, as when a trigger derives a table's
+    /// A row can cause an error that seems to be the statement's, as when a trigger takes a table's
     /// name from it. The statement then works without rows.
     async fn diagnose(&self, connection: &Connection, plan: &Plan, error: Error) -> SendError {
         let is_rejection = may_blame_row(&error);
