@@ -1372,3 +1372,129 @@ async fn outputs_and_failures_of_the_rule_are_counted() {
     assert_eq!(status.rule_failures, 2);
     assert_eq!(status.decode_failures, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn pause_for_one_sender_under_many_client_ids_delays_no_bystander() {
+    let rig = Rig::new(SINGLE);
+    rig.target.lock().retry_after = Duration::from_secs(60);
+    rig.target.lock().forbids_pacing = true;
+    let throttle = |publishers: std::ops::Range<u64>| {
+        for publisher in publishers {
+            rig.shard().append(publisher, THROTTLED);
+        }
+    };
+    rig.run(async {
+        throttle(0..8);
+        wait(1).await;
+        // It has the same sender.
+        rig.expect_prompt_bystander().await;
+
+        throttle(100..200);
+        wait(3).await;
+        let offset = rig.publish_remotely(1_000);
+        throttle(200..300);
+        wait(2).await;
+        assert!(rig.has_accepted(offset));
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_for_many_senders_applies_to_the_whole_sink() {
+    let rig = Rig::new(SINGLE);
+    rig.set(Mood::Broken(Fault::Overloaded));
+    rig.target.lock().retry_after = Duration::from_secs(60);
+    for publisher in 0..100 {
+        rig.publish_remotely(publisher);
+    }
+    rig.run(wait(50)).await;
+    let requests = rig.target.lock().requests;
+    assert!(requests < 20, "{requests}");
+}
+
+/// A payload for which [`FOREACH`] has this many outputs.
+fn array(elements: usize) -> &'static str {
+    format!(r#"{{"all":[{}1]}}"#, "1,".repeat(elements - 1)).leak()
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_array_shares_the_max_rate_with_other_publishers() {
+    let rig = Rig::new(Setup {
+        batch_size: 500,
+        options: &[("max_rate", "100")],
+        ..FOREACH
+    });
+    rig.publish(1, 1, array(1_000));
+    rig.run(async {
+        wait(2).await;
+        let bystander = rig.shard().append(1, array(1));
+        wait(2).await;
+        assert!(rig.has_accepted(bystander));
+        let outputs = rig.target.lock().outputs;
+        assert!(outputs <= 450, "{outputs}");
+        rig.drain_within(20).await;
+    })
+    .await;
+    assert_eq!(rig.target.lock().outputs, 1_001);
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_array_does_not_hold_up_the_rest_of_its_batch() {
+    let rig = Rig::new(Setup {
+        batch_size: 20,
+        ..FOREACH
+    });
+    rig.publish(1, 1, array(1_000));
+    let bystander = rig.shard().append(1, array(1));
+    rig.run(async {
+        wait(2).await;
+        assert!(rig.has_accepted(bystander));
+        rig.drain_within(20).await;
+    })
+    .await;
+    assert_eq!(rig.target.lock().outputs, 1_001);
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_array_that_is_removed_is_not_sent_to_its_end() {
+    let rig = Rig::new(FOREACH);
+    let removed = rig.shard().append(0, array(1_000));
+    rig.run(async {
+        wait(3).await;
+        rig.shard().held.remove(&removed);
+        let next = rig.shard().append(0, array(1));
+        wait(4).await;
+        assert!(rig.has_accepted(next));
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_outputs_of_a_long_array_are_sent_once() {
+    let rig = Rig::new(FOREACH);
+    let rejected = r#""bad","#.repeat(40);
+    let payload = format!(r#"{{"all":[1,{rejected}{}1]}}"#, "1,".repeat(18));
+    rig.publish(1, 1, payload.leak());
+    rig.run(rig.drain_within(20)).await;
+    assert_eq!(rig.shard().dead_letters.len(), 1);
+    let target = rig.target.lock();
+    assert_eq!((target.outputs, target.requests), (20, 60));
+}
+
+#[tokio::test(start_paused = true)]
+async fn next_worker_continues_a_long_array_unless_the_rule_has_changed() {
+    let mut rig = Rig::new(FOREACH);
+    rig.publish(1, 1, array(100));
+    rig.run(wait(2)).await;
+    rig.run(wait(2)).await;
+    rig.run(rig.drain_within(20)).await;
+    assert_eq!(rig.target.lock().outputs, 100);
+
+    rig.publish(1, 1, array(100));
+    rig.run(wait(2)).await;
+    rig.setup.rule = Some(r#"FOREACH payload.all DO item AS n FROM "t""#);
+    rig.target.lock().newest.clear();
+    rig.target.lock().outputs = 0;
+    rig.run(rig.drain_within(25)).await;
+    assert_eq!(rig.target.lock().outputs, 100);
+}
