@@ -14,6 +14,9 @@ use crate::contract::{Fault, SendError};
 const DOWN_PUBLISHERS: usize = 8;
 /// Two are enough once it has rejected this many of their messages.
 const DOWN_REJECTIONS: usize = 32;
+/// A pause that the target asks for applies to all publishers once this many senders have failed.
+/// Fewer may be over quotas of their own, under any number of client IDs.
+const PAUSE_SENDERS: usize = 8;
 /// The time between two requests to a target that is down.
 const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_PROBE_INTERVAL: Duration = Duration::from_millis(300);
@@ -110,6 +113,8 @@ struct Streak {
     started: Instant,
     /// At most `DOWN_PUBLISHERS`.
     publishers: BTreeSet<u64>,
+    /// At most `PAUSE_SENDERS`.
+    senders: BTreeSet<u64>,
     rejections: usize,
     dead_letters: u32,
     latest_fault: Fault,
@@ -213,6 +218,13 @@ impl Health {
         self.proven[slot(publisher)] == Some(publisher)
     }
 
+    /// Whether only a few senders have failed since the latest success, and this is none of them.
+    pub(super) fn is_bystander(&self, sender: u64) -> bool {
+        self.streak.as_ref().is_some_and(|streak| {
+            streak.senders.len() < PAUSE_SENDERS && !streak.senders.contains(&sender)
+        })
+    }
+
     pub(super) fn on_success(&mut self, attempt: AttemptId, history: History, publisher: u64) {
         self.rejections = Trust::Full;
         self.inherited_bypasses = 0;
@@ -276,6 +288,7 @@ impl Health {
         &mut self,
         first: AttemptId,
         publisher: u64,
+        sender: u64,
         error: &SendError,
         now: Instant,
     ) {
@@ -293,6 +306,7 @@ impl Health {
         let streak = self.streak.get_or_insert_with(|| Streak {
             started: now,
             publishers: BTreeSet::new(),
+            senders: BTreeSet::new(),
             rejections: 0,
             dead_letters: 0,
             latest_fault: error.fault,
@@ -305,8 +319,13 @@ impl Health {
         if streak.publishers.len() < DOWN_PUBLISHERS {
             streak.publishers.insert(publisher);
         }
-        let pause = error.retry_after.min(MAX_REQUESTED_PAUSE);
-        streak.next_probe = streak.next_probe.max(now + pause);
+        if streak.senders.len() < PAUSE_SENDERS {
+            streak.senders.insert(sender);
+        }
+        if streak.senders.len() == PAUSE_SENDERS {
+            let pause = error.retry_after.min(MAX_REQUESTED_PAUSE);
+            streak.next_probe = streak.next_probe.max(now + pause);
+        }
         self.delay_bypass(error.fault, now);
     }
 

@@ -422,8 +422,10 @@ impl Scheduler {
             self.next_partial = now + self.batch_delay;
         }
         if self.health.is_down() {
-            self.window
-                .promote(|lane| self.health.is_proven(lane), self.probe);
+            if !self.window.prefer(|lane, _| self.health.is_proven(lane)) {
+                self.window
+                    .promote(|sender| self.health.is_bystander(sender), self.probe);
+            }
             self.probe = match self.probe {
                 Probe::Newest => Probe::Lightest,
                 Probe::Lightest => Probe::Newest,
@@ -610,13 +612,16 @@ impl Scheduler {
             return;
         }
         if error.fault != Fault::Rejected {
-            return self.health.doubt(first, message.lane, error, now);
+            return self
+                .health
+                .doubt(first, message.lane, message.sender, error, now);
         }
         if message.held_as == HeldAs::Pending {
             return;
         }
         if self.window.pace(message.lane) != Pace::Probation(1) {
-            self.health.doubt(first, message.lane, error, now);
+            self.health
+                .doubt(first, message.lane, message.sender, error, now);
         }
         self.health.count_rejection(message.lane);
     }

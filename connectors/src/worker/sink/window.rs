@@ -273,9 +273,9 @@ impl Window {
         })
     }
 
-    /// Gives the next turn to the first ready lane that `is_preferred`, or else to the `probe`.
-    pub(super) fn promote(&mut self, is_preferred: impl Fn(LaneKey) -> bool, probe: Probe) {
-        if !self.prefer(|key, _| is_preferred(key)) {
+    /// Gives the next turn to the first ready lane whose sender `is_preferred`, or else to the `probe`.
+    pub(super) fn promote(&mut self, is_preferred: impl Fn(SenderKey) -> bool, probe: Probe) {
+        if !self.prefer(|_, sender| is_preferred(sender)) {
             let probed = self.find_probe(probe);
             self.prefer(|key, _| Some(key) == probed);
         }
