@@ -3,6 +3,7 @@
 //! A `FOREACH` rule makes many outputs of one message. They go to the target in consecutive *chunks*
 //! that obey its limits, and a message is evaluated only once a chunk has room for it. A message
 //! remembers which of its outputs the target has accepted, so that its retries make progress.
+//! It also continues there if an attempt has used up its *turn*, and returns it to the scheduler.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -21,7 +22,7 @@ use super::effort::Effort;
 use super::outcomes::publisher;
 use super::reader::SinkReader;
 use super::scheduler::Response;
-use super::window::{LaneKey, Loaded};
+use super::window::{LaneKey, Loaded, Unaccepted};
 use crate::contract::{Delivery, Fault, Outcome, SendError, Sink};
 use crate::kinds::passes_clears;
 use crate::message::Message;
@@ -35,6 +36,9 @@ const MAX_CHUNK_BYTES: usize = 8 << 20;
 const MAX_OUTPUT_BYTES: usize = 8 << 20;
 /// If a target rejects this many chunks of a message and accepts none, it gets no further ones.
 const MAX_FRUITLESS_CHUNKS: usize = 32;
+/// A turn ends once its chunks have taken this long. The next one has to apply the rule again, which
+/// can take a tenth of that.
+const TURN: Duration = Duration::from_secs(1);
 
 /// Evaluates rules as of one moment.
 pub(super) struct Evaluator<'a> {
@@ -163,6 +167,8 @@ pub(super) fn has_filter(settings: &Settings) -> bool {
 struct Tally {
     /// See [`Loaded::accepted`].
     accepted: Vec<bool>,
+    /// See [`Unaccepted::elements`].
+    unaccepted: BTreeSet<u32>,
     /// The memory that the rule's outputs occupied when it was applied.
     output_bytes: usize,
     /// How much of the message each output can repeat.
@@ -176,12 +182,41 @@ struct Tally {
 }
 
 impl Tally {
-    fn has_accepted(&self, element: Option<u32>) -> bool {
-        element.is_some_and(|index| self.accepted.get(index as usize) == Some(&true))
+    fn resume(loaded: &mut Loaded) -> Self {
+        let unaccepted = loaded.unaccepted.take().map(|boxed| *boxed);
+        let Unaccepted { elements, failure } = unaccepted.unwrap_or_default();
+        Self {
+            accepted: std::mem::take(&mut loaded.accepted),
+            unaccepted: elements,
+            failure,
+            ..Self::default()
+        }
+    }
+
+    /// A target that has accepted nothing may reject everything, so a retry then starts afresh. So
+    /// does that of a message whose outcome the scheduler does not believe.
+    fn suspend(self, loaded: &mut Loaded, has_failed: bool) {
+        let continues = self.unsettled != Some(0) && (!has_failed || !self.accepted.is_empty());
+        if continues && !self.unaccepted.is_empty() {
+            loaded.unaccepted = Some(Box::new(Unaccepted {
+                elements: self.unaccepted,
+                failure: self.failure,
+            }));
+        }
+        loaded.accepted = self.accepted;
+    }
+
+    fn has_settled(&self, element: Option<u32>) -> bool {
+        element.is_some_and(|index| {
+            self.accepted.get(index as usize) == Some(&true) || self.unaccepted.contains(&index)
+        })
     }
 
     fn record(&mut self, element: Option<u32>, mut outcome: Outcome) {
         self.unsettled = self.unsettled.map(|count| count - 1);
+        if outcome != Outcome::Delivered {
+            self.unaccepted.extend(element);
+        }
         match &mut outcome {
             Outcome::Skipped => {}
             Outcome::RuleFailed(_) => unreachable!("a rule that fails has no outputs"),
@@ -243,14 +278,29 @@ struct Attempt<'m> {
 
 impl<'m> Attempt<'m> {
     /// Stops at the first error, so that no output overtakes one that has failed. [`Fault::Full`]
-    /// stops only the refused lanes.
-    async fn run(&mut self, sink: &dyn Sink, limit: Duration) -> Option<SendError> {
+    /// stops only the refused lanes. A turn ends only after progress, and without an error.
+    async fn run(
+        &mut self,
+        sink: &dyn Sink,
+        limit: Duration,
+        outputs_per_turn: usize,
+    ) -> Option<SendError> {
         let edition = self.evaluator.settings.edition(self.messages[0].edition);
         let fans_out = edition.rule.as_ref().is_some_and(Rule::is_foreach);
         let mut max_outputs = usize::MAX;
+        if self.tallies[0].failure.is_some() {
+            // Otherwise each turn in a run of bad outputs would bisect a whole chunk.
+            max_outputs = 1;
+        }
         let mut rejected_chunks = 0;
         let mut refusal = None;
+        let mut elapsed = Duration::ZERO;
+        let mut may_end_turn = false;
         loop {
+            let is_turn_over = elapsed >= TURN || self.sent >= outputs_per_turn;
+            if fans_out && may_end_turn && is_turn_over && self.has_unsent() {
+                return None;
+            }
             // Otherwise the scheduler has applied the limits.
             let mut limits = ChunkLimits {
                 outputs: usize::MAX,
@@ -261,7 +311,7 @@ impl<'m> Attempt<'m> {
                 // A sink does not wait for its target if it can encode no output of a chunk.
                 self.evaluator.effort.proceed().await;
                 let of_sink = sink.limits();
-                limits.outputs = of_sink.messages.min(max_outputs);
+                limits.outputs = of_sink.messages.min(max_outputs).min(outputs_per_turn);
                 limits.per_publisher = of_sink.messages_per_publisher;
                 limits.bytes = MAX_CHUNK_BYTES;
             }
@@ -277,7 +327,11 @@ impl<'m> Attempt<'m> {
             }
             let size = chunk.len();
             self.sent += size;
-            let Some(error) = exchange(sink, &chunk, limit).await else {
+            let started = Instant::now();
+            let error = exchange(sink, &chunk, limit).await;
+            elapsed += started.elapsed();
+            may_end_turn = error.is_none();
+            let Some(error) = error else {
                 self.settle(chunk);
                 max_outputs = max_outputs.saturating_mul(2);
                 continue;
@@ -294,9 +348,10 @@ impl<'m> Attempt<'m> {
             }
             // The scheduler finds the bad message, and this the bad outputs, so the others get through.
             rejected_chunks += 1;
+            let has_accepted = !self.tallies[0].accepted.is_empty();
             let may_isolate = fans_out
                 && self.messages.len() == 1
-                && (self.tallies[0].has_progressed || rejected_chunks < MAX_FRUITLESS_CHUNKS);
+                && (has_accepted || rejected_chunks < MAX_FRUITLESS_CHUNKS);
             if !error.fault.blames_messages() || !may_isolate {
                 self.settle(chunk);
                 return Some(error);
@@ -311,7 +366,16 @@ impl<'m> Attempt<'m> {
             }
             self.settle(chunk);
             max_outputs = size.div_ceil(2);
+            may_end_turn = size == 1 && has_accepted;
         }
+    }
+
+    /// Whether a lane that the target has not refused may have further outputs.
+    fn has_unsent(&self) -> bool {
+        self.messages.iter().enumerate().any(|(index, loaded)| {
+            let is_sent = self.queues.get(index).is_some_and(VecDeque::is_empty);
+            !is_sent && !self.refused.contains(&loaded.lane)
+        })
     }
 
     /// Empty once every output has been sent. Bounds how many are in memory, too.
@@ -373,7 +437,7 @@ impl<'m> Attempt<'m> {
             Ok(deliveries) => queue = deliveries,
             Err(outcome) => tally.failure = Some(outcome),
         }
-        queue.retain(|delivery| !tally.has_accepted(delivery.element));
+        queue.retain(|delivery| !tally.has_settled(delivery.element));
         tally.unsettled = Some(queue.len());
         let outputs = queue.iter().filter_map(|each| each.selected.as_ref());
         tally.output_bytes = outputs.map(memory_bytes).sum();
@@ -428,14 +492,12 @@ pub(super) async fn send(
     evaluator: Evaluator<'_>,
     messages: &mut [Loaded],
     limit: Duration,
+    outputs_per_turn: usize,
 ) -> Response {
     let mut tallies = Vec::with_capacity(messages.len());
     for loaded in &mut *messages {
         loaded.clock.get_or_insert(evaluator.clock);
-        tallies.push(Tally {
-            accepted: std::mem::take(&mut loaded.accepted),
-            ..Tally::default()
-        });
+        tallies.push(Tally::resume(loaded));
     }
     let mut decoded = Vec::with_capacity(messages.len());
     for loaded in &*messages {
@@ -452,7 +514,7 @@ pub(super) async fn send(
         sent: 0,
         refused: BTreeSet::new(),
     };
-    let error = attempt.run(sink, limit).await;
+    let error = attempt.run(sink, limit, outputs_per_turn).await;
     let tallies = std::mem::take(&mut attempt.tallies);
     let mut rests = BTreeMap::new();
     for (loaded, tally) in messages.iter().zip(&tallies) {
@@ -471,7 +533,7 @@ pub(super) async fn send(
     };
     drop(attempt);
     for (loaded, tally) in messages.iter_mut().zip(tallies) {
-        loaded.accepted = tally.accepted;
+        tally.suspend(loaded, response.error.is_some());
     }
     response
 }

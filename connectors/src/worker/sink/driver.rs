@@ -247,8 +247,10 @@ impl<'a> Driver<'a> {
             let evaluator = Evaluator::new(self.reader);
             let sink = self.sink;
             let limit = self.timeout;
+            let outputs = self.scheduler.outputs_per_turn();
             self.events.push(Box::pin(async move {
-                let response = attempt::send(sink, evaluator, &mut request.messages, limit).await;
+                let messages = &mut request.messages;
+                let response = attempt::send(sink, evaluator, messages, limit, outputs).await;
                 Event::Responded(id, request, response)
             }));
         }

@@ -375,6 +375,7 @@ impl<'a> Intake<'a> {
             edition,
             held_as,
             accepted: Vec::new(),
+            unaccepted: None,
             clock: None,
         };
         match self.screen(evaluator, stored, edition) {

@@ -61,7 +61,8 @@ struct Flight {
 
 /// What has become of an attempt.
 pub(super) struct Response {
-    /// For each message of the request. `None` if it has failed with `error`.
+    /// For each message of the request. `None` if it has failed with `error`, or, without one, if
+    /// the attempt has used up its turn.
     pub(super) outcomes: Vec<Option<Outcome>>,
     pub(super) error: Option<SendError>,
     /// The target has accepted an output for the first time, even if its message is not delivered.
@@ -248,6 +249,12 @@ impl Scheduler {
         self.health.continue_outage(duration);
     }
 
+    /// How many outputs `max_rate` allows one attempt.
+    pub(super) fn outputs_per_turn(&self) -> usize {
+        self.max_rate
+            .map_or(usize::MAX, |rate| rate.div_ceil(PACED_REQUESTS_PER_SECOND))
+    }
+
     pub(super) fn retrying(&self) -> usize {
         self.backing_off.len()
     }
@@ -349,12 +356,10 @@ impl Scheduler {
         if allowed > now {
             return Next::WaitUntil(allowed);
         }
-        limits.messages = limits.messages.min(self.max_messages);
-        if let Some(max_rate) = self.max_rate {
-            limits.messages = limits
-                .messages
-                .min(max_rate.div_ceil(PACED_REQUESTS_PER_SECOND));
-        }
+        limits.messages = limits
+            .messages
+            .min(self.max_messages)
+            .min(self.outputs_per_turn());
         if self.health.is_down() {
             limits.messages = 1;
             if self.window.has_ready(|lane| self.health.is_proven(lane)) {
@@ -442,7 +447,7 @@ impl Scheduler {
             Pace::Resuming { offset, history } if offset == messages[0].offset => history,
             // A limit or an operator has removed the message that had failed.
             Pace::Resuming { history, .. } => history.of_successor(),
-            Pace::Full | Pace::Probation(_) => History::default(),
+            Pace::Full | Pace::Probation(_) | Pace::Continuing => History::default(),
         };
         self.turn = Turn::Repeated;
         Request::new(messages, history)
@@ -521,13 +526,17 @@ impl Scheduler {
         } else if response.error.is_none() {
             self.review_rejections(attempt, &request, &mut response, now);
         }
+        let Some(error) = response.error else {
+            self.end_turn(request.messages, response.outcomes, &response.rests);
+            if !removed.is_empty() {
+                self.window.remove(&removed);
+            }
+            return None;
+        };
         request.messages = self.settle_all(request.messages, response.outcomes, &response.rests);
         if request.messages.is_empty() {
             return None;
         }
-        let Some(error) = response.error else {
-            panic!("{attempt:?} has left messages unsettled without an error");
-        };
         self.on_failure(attempt, request, error, &removed, random, now)
     }
 
@@ -624,6 +633,41 @@ impl Scheduler {
                 .doubt(first, message.lane, message.sender, error, now);
         }
         self.health.count_rejection(message.lane);
+    }
+
+    /// Ends an attempt that has not failed. The messages without an outcome return to their lanes.
+    fn end_turn(
+        &mut self,
+        messages: Vec<Loaded>,
+        outcomes: Vec<Option<Outcome>>,
+        rests: &BTreeMap<LaneKey, Instant>,
+    ) {
+        let mut served = BTreeSet::new();
+        if outcomes.contains(&None) {
+            for (message, outcome) in messages.iter().zip(&outcomes) {
+                if outcome.is_some() || message.is_partly_sent() {
+                    served.insert(message.lane);
+                }
+            }
+        }
+        let left = self.settle_all(messages, outcomes, rests);
+        let mut lanes = Vec::new();
+        for lane in left.chunk_by(|one, next| one.lane == next.lane) {
+            let pace = if lane[0].is_partly_sent() {
+                Pace::Continuing
+            } else {
+                Pace::Full
+            };
+            lanes.push((lane[0].lane, pace));
+        }
+        self.window.put_back(left);
+        for (lane, pace) in lanes.into_iter().rev() {
+            match rests.get(&lane) {
+                Some(until) => _ = self.resting.insert((*until, lane), pace),
+                None if served.contains(&lane) => self.window.release(lane, pace),
+                None => self.window.release_unserved(lane),
+            }
+        }
     }
 
     /// Returns the messages without an outcome, and releases the lanes that have none of those.

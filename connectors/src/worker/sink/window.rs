@@ -25,7 +25,7 @@ use super::health::{AttemptId, History};
 use super::lookahead::{Lookahead, Standing};
 use super::ready::ReadyLanes;
 pub(super) use super::ready::{LaneKey, SenderKey};
-use crate::contract::Limits;
+use crate::contract::{Limits, Outcome};
 use crate::settings::EditionId;
 
 /// The memory of a message beyond its topic and record, and that of a lane.
@@ -57,8 +57,17 @@ pub(super) struct Loaded {
     pub(super) held_as: HeldAs,
     /// Under a `FOREACH` rule, by index, the outputs that the target has accepted in earlier attempts.
     pub(super) accepted: Vec<bool>,
+    pub(super) unaccepted: Option<Box<Unaccepted>>,
     /// That of its first attempt, so that a retry has the same times even if the clocks are set.
     pub(super) clock: Option<ClockOffset>,
+}
+
+/// The outputs of a `FOREACH` rule that earlier attempts have skipped or found to be bad.
+#[derive(Default)]
+pub(super) struct Unaccepted {
+    pub(super) elements: BTreeSet<u32>,
+    /// The first outcome that makes the message a dead letter.
+    pub(super) failure: Option<Outcome>,
 }
 
 /// How many of a lane's messages its next request takes. Only at `Full` does it share a request.
@@ -72,6 +81,8 @@ pub(super) enum Pace {
     Probation(usize),
     /// The first. The one at `offset` had this `history` when it was parked or removed.
     Resuming { offset: Offset, history: History },
+    /// The first, of which an attempt has sent only some outputs.
+    Continuing,
 }
 
 /// Which ready lane tests a target that is down.
@@ -146,6 +157,10 @@ impl Loaded {
         self.size() + MESSAGE_OVERHEAD_BYTES
     }
 
+    pub(super) fn is_partly_sent(&self) -> bool {
+        !self.accepted.is_empty() || self.unaccepted.is_some()
+    }
+
     pub(super) fn holds_cursor(&self) -> bool {
         self.held_as != HeldAs::Pending
     }
@@ -157,7 +172,7 @@ impl Pace {
             Self::Full => usize::MAX,
             Self::Bisecting { suspects, .. } => suspects.div_ceil(2),
             Self::Probation(count) => count,
-            Self::Resuming { .. } => 1,
+            Self::Resuming { .. } | Self::Continuing => 1,
         }
     }
 
@@ -376,6 +391,14 @@ impl Window {
         } else {
             self.ready.push_back(key, sender);
         }
+    }
+
+    /// Ends a claim whose messages have all been put back unsent. The lane keeps its turn.
+    pub(super) fn release_unserved(&mut self, key: LaneKey) {
+        let lane = self.lane(key);
+        assert!(lane.claim.take().is_some(), "lane {key} is not claimed");
+        let sender = lane.waiting[0].sender;
+        self.ready.push_front(key, sender);
     }
 
     pub(super) fn waiting(&self) -> impl Iterator<Item = &Loaded> {
