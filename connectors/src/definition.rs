@@ -6,6 +6,7 @@
 
 use quorate_model::ids::Offset;
 use quorate_model::object::{ConnectorSpec, Edition, ObjectKind, ObjectSpec, Options, SchemaId};
+use quorate_model::stable_hash::stable_hash;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_rules::{Rule, TENANT_FIELD};
 
@@ -218,6 +219,7 @@ fn bind_schemas(settings: &mut Settings, ids: &[SchemaId]) -> Result<(), Invalid
         .zip(settings.context.schemas.as_ref())
     {
         settings.schemas = compile(rule, ids, registry)?;
+        settings.rule_hash = stable_hash(settings.rule_hash, format!("{ids:?}").as_bytes());
     }
     Ok(())
 }

@@ -14,6 +14,7 @@ use quorate_client::Endpoint;
 use quorate_conf::HumanDuration;
 use quorate_model::access::UserName;
 use quorate_model::object::{ConnectorSpec, Options, Partition, Phase, SchemaRegistry};
+use quorate_model::stable_hash::stable_hash;
 use quorate_model::tenant::{self, TenantId};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_outbound::{Identity, Pem, TlsError, TlsOptions, TlsPart, Trust};
@@ -339,6 +340,8 @@ pub struct Settings {
     /// The filters after `FROM`. `topics` can have further Sparkplug messages.
     rule_filters: Vec<TopicFilter>,
     pub(crate) schemas: Schemas,
+    /// Covers the rule's text and the versions of its schemas.
+    pub(crate) rule_hash: u64,
     pub(crate) context: Context,
     /// Includes the values of the secrets.
     options: Options,
@@ -379,6 +382,7 @@ impl Settings {
             rule_filters: rule.as_ref().map(rule_filters).unwrap_or_default(),
             rule,
             schemas: Schemas::default(),
+            rule_hash: stable_hash(0, spec.sql.as_deref().unwrap_or_default().as_bytes()),
             context,
             options,
             earlier: Vec::new(),

@@ -8,6 +8,7 @@
 //! - `sink`, `source`: one worker.
 //! - `sink_log`: the requests to the object shard, which all sinks of the node share.
 //! - `retry`: a worker's status and backoff.
+//! - `progress`: the partly sent messages that a sink's next worker continues.
 //! - `roll_call`: makes up for the client events that a sink has missed.
 //! - `host`, `directory`, `birth_store`: what the node provides.
 
@@ -16,6 +17,7 @@ mod directory;
 #[cfg(test)]
 mod fixture;
 mod host;
+mod progress;
 mod retry;
 mod roll_call;
 mod sink;

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::host::Host;
+use super::progress::Progress;
 use crate::contract::Unavailable;
 use crate::definition::MASK;
 use crate::settings::PASSWORD;
@@ -57,6 +58,7 @@ pub struct Status {
     pub in_flight: u64,
     pub concurrency: u64,
     pub retrying: u64,
+    pub progress: Progress,
 }
 
 impl Status {

@@ -9,6 +9,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use quorate_model::ids::{ObjectId, Offset};
 use quorate_model::message_log::objects::{Failure, Listing, ObjectOutcomes, SinkBatch};
+use quorate_model::stable_hash::stable_hash;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::attempt::{self, Evaluator};
@@ -20,6 +21,7 @@ use super::scheduler::{Next, Request, Response, Scheduler};
 use super::window::Loaded;
 use crate::contract::{Fault, Order, Outcome, SendError, Sink, Unavailable};
 use crate::settings::{BATCH_DELAY, InvalidSetting, TIMEOUT};
+use crate::worker::progress::PartlySent;
 use crate::worker::retry::{Retrier, State, sanitize, within};
 use crate::worker::sink_log::{CHECKPOINT_INTERVAL, WindowShare, cursor_only, rewinds};
 
@@ -244,6 +246,7 @@ impl<'a> Driver<'a> {
                 Next::WaitUntil(time) => return Some(time),
                 Next::Wait => return None,
             };
+            self.restore_progress(&mut request.messages);
             let evaluator = Evaluator::new(self.reader);
             let sink = self.sink;
             let limit = self.timeout;
@@ -254,6 +257,38 @@ impl<'a> Driver<'a> {
                 Event::Responded(id, request, response)
             }));
         }
+    }
+
+    fn restore_progress(&self, messages: &mut [Loaded]) {
+        for message in messages {
+            let saved = self.retrier.status().progress.get(message.offset);
+            if let Some(saved) = saved
+                && message.accepted.is_empty()
+                && saved.fingerprint == self.fingerprint(message)
+            {
+                message.accepted = saved.accepted.to_vec();
+            }
+        }
+    }
+
+    fn save_progress(&self, messages: &[Loaded], response: &Response) {
+        for (message, outcome) in messages.iter().zip(&response.outcomes) {
+            if outcome.is_none() && !message.accepted.is_empty() {
+                let saved = PartlySent {
+                    fingerprint: self.fingerprint(message),
+                    accepted: message.accepted.as_slice().into(),
+                };
+                self.retrier.status().progress.insert(message.offset, saved);
+            }
+        }
+    }
+
+    /// A rewind must send everything again, and a recovery can give the offset to another message.
+    fn fingerprint(&self, message: &Loaded) -> u64 {
+        let rule = self.reader.settings.edition(message.edition).rule_hash;
+        let of_sink = stable_hash(rule, &rewinds(self.reader.object).to_le_bytes());
+        let of_time = stable_hash(of_sink, &message.time.get().to_le_bytes());
+        stable_hash(of_time, &message.body)
     }
 
     fn start_scan(&mut self, now: Instant) {
@@ -501,6 +536,7 @@ impl<'a> Driver<'a> {
     }
 
     fn on_response(&mut self, id: AttemptId, request: Request, response: Response) {
+        self.save_progress(&request.messages, &response);
         let has_delivered = response.has_delivered();
         let random = self.reader.host.random();
         let error = self
@@ -537,6 +573,7 @@ impl<'a> Driver<'a> {
     fn record(&mut self, settled: Vec<(Loaded, Outcome)>) {
         let mut status = self.retrier.status();
         for (message, outcome) in settled {
+            status.progress.remove(message.offset);
             let accepted = message.accepted.iter().filter(|is_accepted| **is_accepted);
             let mut outputs = accepted.count() as u64;
             let mut failure = None;
