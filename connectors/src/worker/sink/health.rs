@@ -14,7 +14,7 @@ use crate::contract::{Fault, SendError};
 const DOWN_PUBLISHERS: usize = 8;
 /// Two are enough once it has rejected this many of their messages.
 const DOWN_REJECTIONS: usize = 32;
-/// A pause that the target asks for applies to all publishers once this many senders have failed.
+/// A pause that the target asks for applies to the other senders too once this many have failed.
 /// Fewer may be over quotas of their own, under any number of client IDs.
 const PAUSE_SENDERS: usize = 8;
 /// The time between two requests to a target that is down.
@@ -120,6 +120,8 @@ struct Streak {
     latest_fault: Fault,
     next_probe: Instant,
     probe_interval: Duration,
+    /// The end of the longest pause that the target has asked for.
+    paused_until: Instant,
     bypasses: u32,
     /// The wait restarts with each bypass, and with each failure that no bypass may follow.
     bypass_wait_started: Instant,
@@ -204,6 +206,12 @@ impl Health {
         let publishers = streak.publishers.len();
         let rejects_all = publishers > 1 && streak.rejections >= DOWN_REJECTIONS;
         (publishers >= DOWN_PUBLISHERS || rejects_all).then_some(streak.next_probe)
+    }
+
+    /// The end of the current pause, if a target that is down has asked for one.
+    pub(super) fn paused_until(&self, now: Instant) -> Option<Instant> {
+        let until = self.streak.as_ref()?.paused_until;
+        (self.is_down() && until > now).then_some(until)
     }
 
     pub(super) fn on_probe(&mut self, now: Instant) {
@@ -312,6 +320,7 @@ impl Health {
             latest_fault: error.fault,
             next_probe: now + MIN_PROBE_INTERVAL,
             probe_interval: MIN_PROBE_INTERVAL,
+            paused_until: now,
             bypasses: self.inherited_bypasses,
             bypass_wait_started: now,
         });
@@ -322,10 +331,8 @@ impl Health {
         if streak.senders.len() < PAUSE_SENDERS {
             streak.senders.insert(sender);
         }
-        if streak.senders.len() == PAUSE_SENDERS {
-            let pause = error.retry_after.min(MAX_REQUESTED_PAUSE);
-            streak.next_probe = streak.next_probe.max(now + pause);
-        }
+        let pause = error.retry_after.min(MAX_REQUESTED_PAUSE);
+        streak.paused_until = streak.paused_until.max(now + pause);
         self.delay_bypass(error.fault, now);
     }
 

@@ -366,6 +366,17 @@ impl Scheduler {
                 self.turn = Turn::New;
             }
         }
+        if let Some(until) = self.health.paused_until(now) {
+            // The pause may be meant only for the senders that have failed.
+            if !self
+                .window
+                .prefer(|_, sender| self.health.is_bystander(sender))
+            {
+                return Next::WaitUntil(until);
+            }
+            let request = self.take(limits);
+            return self.start(request, now);
+        }
         if room != Room::Free && self.prefer_bystander() {
             // Unproven lanes may hang too, and would then never leave a turn to retries and parts.
             if self.turn == Turn::Repeated

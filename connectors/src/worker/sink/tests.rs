@@ -1384,13 +1384,11 @@ async fn pause_for_one_sender_under_many_client_ids_delays_no_bystander() {
         }
     };
     rig.run(async {
-        throttle(0..8);
-        wait(1).await;
-        // It has the same sender.
-        rig.expect_prompt_bystander().await;
+        throttle(0..100);
+        wait(20).await;
+        let requests = rig.target.lock().requests;
+        assert!(requests < 20, "{requests}");
 
-        throttle(100..200);
-        wait(3).await;
         let offset = rig.publish_remotely(1_000);
         throttle(200..300);
         wait(2).await;
