@@ -197,6 +197,82 @@ test('the client IDs . and .. can be opened and kicked', async (tab) => {
   }
 });
 
+test('a suggested command is shown whole or not at all', async (tab) => {
+  await cluster.post('queues', { name: 'cut', topics: ['cut'], max_bytes: '100KB' });
+  const client = await connect(`a;reboot;#${'€'.repeat(50)}`);
+  const publish = () => client.publishAsync('cut', 'x'.repeat(2000), { qos: 1 });
+  // The queue refuses those that do not fit.
+  await Promise.allSettled(Array.from({ length: 60 }, publish));
+  const share = async () => (await cluster.get('queues/cut')).largest_publishers?.[0];
+  await waitUntil(share);
+  const commands = (await share()).remedy.split('`').filter((_, index) => index % 2);
+  await tab.logIn();
+  await tab.page.goto(`${cluster.url}/#/queue?name=cut`);
+  await tab.sees('If that client misbehaves');
+  assert.deepEqual(await tab.main.locator('.notice code').allInnerTexts(), commands);
+
+  // A backquote in a name makes the command after it look like ordinary text.
+  for (const name of ['a', 'a`']) {
+    const text = `Session ${name}: run \`quorate session drop '${'x'.repeat(60_000)}'\`.`;
+    const shown = await tab.page.evaluate(async (text) => {
+      const { prose } = await import('/console/lib/components.js');
+      return prose(text).textContent;
+    }, text);
+    assert.doesNotMatch(shown, /quorate|x{9}/);
+  }
+});
+
+test('purging a client ID with a line break spares the ID without it', async (tab) => {
+  await cluster.post('queues', { name: 'meters', topics: ['meters'], max_bytes: '1MB' });
+  await (await connect('meter')).publishAsync('meters', 'kept', { qos: 1 });
+  const client = await connect('meter\n');
+  const publish = () => client.publishAsync('meters', 'x'.repeat(20_000), { qos: 1 });
+  await Promise.all(Array.from({ length: 45 }, publish));
+
+  await tab.logIn();
+  await tab.page.goto(`${cluster.url}/#/queue?name=meters`);
+  await tab.button('Purge', tab.rows('Largest publishers', 'meter\\u000a')).click();
+  await tab.button('Purge', tab.dialog).click();
+  await tab.submit(tab.dialog, { 'Accept the loss': true }, 'Purge');
+  await tab.dialog.waitFor({ state: 'detached' });
+  const { messages } = await cluster.get('queues/meters/messages');
+  const publishers = messages.map((message) => message.client);
+  assert.deepEqual(publishers, ['meter']);
+});
+
+test('editing a rule keeps names with line breaks', async (tab) => {
+  const names = { topic: 'kept/\r\n', user: '\n', client: 'evil\n' };
+  await cluster.post('acl', { permission: 'deny', action: 'all', ...names });
+  await tab.logIn();
+  await tab.visit('Rules');
+  await tab.complete(tab.button('Edit', tab.rows('Rules', 'kept/')), 'Save', { Priority: '7' });
+  const { rules } = await cluster.get('acl');
+  const { topic, user, client } = rules.find((rule) => rule.priority === 7);
+  assert.deepEqual({ topic, user, client }, names);
+});
+
+test('adding a topic filter keeps the others as they are', async (tab) => {
+  const topics = ['a ', ' b', 'c\nd', 'e\r', '"f"', 'g\\n'];
+  await cluster.post('queues', { name: 'spaces', topics });
+  await tab.logIn();
+  await tab.page.goto(`${cluster.url}/#/queue?name=spaces`);
+  await tab.button('Edit').click();
+  const shown = await tab.dialog.getByLabel('Topic filters').inputValue();
+  await tab.submit(tab.dialog, { 'Topic filters': `${shown}\n new ` }, 'Save');
+  await tab.dialog.waitFor({ state: 'detached' });
+  const saved = (await cluster.get('queues/spaces')).topics;
+  assert.deepEqual(saved.toSorted(), [...topics, 'new'].toSorted());
+});
+
+test('a field that a link fills keeps a line break', async (tab) => {
+  const client = await connect('traced\n');
+  await tab.logIn();
+  await tab.page.goto(`${cluster.url}/#/trace?client=traced%0A`);
+  await tab.sees('Waiting for events');
+  await client.publishAsync('traced/topic', 'x', { qos: 1 });
+  await tab.seesRow('Events', 'traced/topic');
+});
+
 test('long and right-to-left text cannot disturb the layout', async (tab) => {
   await connect(`long-\u202e${'W'.repeat(200)}`);
   await tab.logIn();
