@@ -27,6 +27,8 @@ import { isConfined } from './session.js';
  */
 
 const NEARLY_FULL_PERCENT = 80;
+/** Enough for the commands about a publisher whose names are escaped throughout. */
+const MAX_COMMANDS_LENGTH = 20_000;
 
 /**
  * Shows text that a client or an operator chose: on one line, isolated and bounded.
@@ -59,12 +61,25 @@ export function codeBlock(text) {
 /**
  * Shows a sentence from the API, which has commands in backquotes and may quote clients.
  *
+ * A command is shown whole or not at all. One that is cut inside a quotation leaves a shell waiting
+ * for the closing quote, and the shell then runs the client ID in the next command that is pasted.
+ * A name may contain backquotes too, so any part after the first backquote may be a command.
+ *
  * @param {string} text
  */
 export function prose(text) {
-  const sentence = printable(text, 600);
-  const startsWithConfigKey = /^\w+\.\w/.test(sentence);
-  const parts = (startsWithConfigKey ? sentence : capitalise(sentence)).split('`');
+  const startsWithConfigKey = /^\w+\.\w/.test(text);
+  const [opening, ...rest] = (startsWithConfigKey ? text : capitalise(text)).split('`');
+  const parts = [printable(opening, 600)];
+  let length = 0;
+  for (const part of rest) {
+    length += part.length + 1;
+    if (length > MAX_COMMANDS_LENGTH) {
+      parts.push('… (too long to show)');
+      break;
+    }
+    parts.push(printable(part, Infinity));
+  }
   return h(
     'bdi',
     { dir: 'ltr' },

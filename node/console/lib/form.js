@@ -2,6 +2,7 @@
 
 import { errorNotice } from './components.js';
 import { h, patch } from './dom.js';
+import { needsQuotes, quote, unquote } from './format.js';
 import { icon } from './icons.js';
 import { isAdmin } from './session.js';
 import { toast } from './toast.js';
@@ -119,6 +120,7 @@ export function field(name, label, { hint, options, value, type = 'text', ...res
   if (options) control = h('select', attributes, selectOptions(options, value));
   else if (type === 'textarea') control = h('textarea', { ...typing, ...attributes }, value);
   else control = h('input', { type, value, ...typing, ...attributes });
+  if (control instanceof HTMLInputElement && typeof value === 'string') setText(control, value);
 
   return h(
     'div.field',
@@ -127,6 +129,18 @@ export function field(name, label, { hint, options, value, type = 'text', ...res
     control,
     hint && h('p.hint', { id: `${id}-hint` }, hint),
   );
+}
+
+/**
+ * Fills `input` so that `valueOf` returns exactly `text`. An input drops line breaks, which would
+ * turn one client's ID into another's, so such text is shown and edited as a JSON string.
+ *
+ * @param {HTMLInputElement} input
+ * @param {string} text
+ */
+export function setText(input, text) {
+  const isQuoted = input.toggleAttribute('data-quoted', needsQuotes(text));
+  input.value = isQuoted ? quote(text) : text;
 }
 
 /**
@@ -248,5 +262,6 @@ export function controlsOf(element) {
 /** @param {Control} control */
 export function valueOf(control) {
   const isCheckbox = control instanceof HTMLInputElement && control.type === 'checkbox';
-  return isCheckbox ? control.checked : control.value;
+  if (isCheckbox) return control.checked;
+  return control.hasAttribute('data-quoted') ? unquote(control.value) : control.value;
 }

@@ -34,6 +34,38 @@ export function printable(text, maxLength = 200) {
 }
 
 /**
+ * Whether a field would drop or hide a part of `text`.
+ *
+ * @param {string} text
+ */
+export function needsQuotes(text) {
+  return text !== text.trim() || text.search(UNPRINTABLE) >= 0;
+}
+
+/**
+ * Writes `text` as a JSON string of printable characters.
+ *
+ * @param {string} text
+ */
+export function quote(text) {
+  return printable(JSON.stringify(text), Infinity);
+}
+
+/**
+ * Reverses `quote`. Text that is not a JSON string stands for itself.
+ *
+ * @param {string} text
+ */
+export function unquote(text) {
+  try {
+    const parsed = JSON.parse(text);
+    return typeof parsed === 'string' ? parsed : text;
+  } catch {
+    return text;
+  }
+}
+
+/**
  * Like `printable`, but keeps the line breaks and the length.
  *
  * @param {string} text

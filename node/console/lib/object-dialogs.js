@@ -4,7 +4,7 @@ import { prose, untrusted } from './components.js';
 import { confirmDialog, formDialog } from './dialog.js';
 import { h } from './dom.js';
 import { field, fieldRow } from './form.js';
-import { capitalise, plural } from './format.js';
+import { capitalise, needsQuotes, plural, quote, unquote } from './format.js';
 import { segment } from './http.js';
 import { partitionCount } from './partitions.js';
 import { href } from './router.js';
@@ -123,10 +123,19 @@ export function formValues(object) {
     ...object,
     ...object.delivery,
     ...object.connector,
-    topics: object.topics.join('\n'),
+    topics: object.topics.map(topicLine).join('\n'),
     max_bytes: exactSize(object.max_bytes),
     partitions: partitionCount(object),
   };
+}
+
+/**
+ * Quotes a filter that `toSettings` would otherwise split, trim or unquote.
+ *
+ * @param {string} filter
+ */
+function topicLine(filter) {
+  return needsQuotes(filter) || filter.startsWith('"') ? quote(filter) : filter;
 }
 
 /**
@@ -297,7 +306,8 @@ export function toSettings({ topics, max_bytes, max_attempts, prefetch, partitio
     topics: topics
       ?.split('\n')
       .map((line) => line.trim())
-      .filter(Boolean),
+      .filter(Boolean)
+      .map(unquote),
     max_bytes: max_bytes || undefined,
     max_attempts: max_attempts ? Number(max_attempts) : undefined,
     prefetch: prefetch ? Number(prefetch) : undefined,

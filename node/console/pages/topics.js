@@ -1,7 +1,7 @@
 import { present } from '../lib/assert.js';
 import { emptyState, notice, unreachableNotice } from '../lib/components.js';
 import { descendant, h, patch } from '../lib/dom.js';
-import { button, form, submitButton } from '../lib/form.js';
+import { button, form, setText, submitButton } from '../lib/form.js';
 import { byteRate, count, duration, messageRate } from '../lib/format.js';
 import { MAX_PAGE_SIZE } from '../lib/http.js';
 import { matchesTopic } from '../lib/mqtt.js';
@@ -52,7 +52,7 @@ export function topicsPage(signal) {
 
   /** @param {string} filter */
   function applyFilter(filter) {
-    input.value = filter;
+    setText(input, filter);
     setParams({ filter });
     const selected = selectedTopic();
     if (selected && !matchesTopic(currentFilter(), selected)) select(null);
@@ -68,8 +68,8 @@ export function topicsPage(signal) {
     input.focus();
     if (filter !== currentFilter()) return applyFilter(filter);
     // The branch is too wide even by itself, so the operator has to name one of its children.
-    input.value = `${path}/NAME/#`;
-    input.setSelectionRange(path.length + 1, input.value.lastIndexOf('/'));
+    setText(input, `${path}/NAME/#`);
+    input.setSelectionRange(input.value.lastIndexOf('NAME'), input.value.lastIndexOf('/'));
   }
 
   /** @param {TreeRow} row */
