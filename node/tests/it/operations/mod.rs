@@ -1,6 +1,7 @@
 //! The operations on a running cluster. Their runbooks are tested in `testing/e2e/tests/book`.
 
 mod backup;
+mod cluster_change;
 mod discards;
 mod drain;
 mod live_config;
