@@ -83,6 +83,7 @@ pub use config::{CompactionConfig, CoreConfig, CoreLimits, StorageLimits};
 pub use lifecycle::active_member::SyncGeneration;
 pub use lifecycle::join::JoinOptions;
 pub use lifecycle::recovery::{GroupPlan, RecoveryError, RecoveryPlan};
+pub use lifecycle::tenure::Tenure;
 pub use local::bootstrap_mode::{BootstrapDiscovery, BootstrapMode};
 pub use local::context::NodeSettings;
 pub use local::error::NodeError;

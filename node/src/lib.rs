@@ -13,6 +13,7 @@
 //! - `process`: the async runtime, signals and the open file limit.
 //! - `allocator`: returns freed memory to the system.
 //! - `discovery`, `mqtt`: run the automatic search for cores, and the MQTT broker.
+//! - `services`: starts the broker and the connectors, and rebuilds them for another cluster.
 //! - `admin`: the handlers of the admin API, including the health probes and metrics.
 //! - `watched_file`: applies the users and ACL rules of `access_file`, and the streams and queues
 //!   of `declarations_file`.
@@ -39,6 +40,7 @@ mod mqtt;
 mod pki;
 mod platform;
 mod process;
+mod services;
 mod start;
 mod terminal;
 mod watched_file;

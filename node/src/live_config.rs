@@ -160,6 +160,14 @@ impl LiveConfig {
         errors.into_iter().find(is_own).map_or(Ok(()), Err)
     }
 
+    /// Forgets the broker, which has stopped.
+    pub(crate) fn detach(&self) {
+        let mut state = self.state.lock();
+        self.end_reservation(&state);
+        state.broker = None;
+        self.status.lock().failures.clear();
+    }
+
     /// Tries again to start the listeners and authenticators that have failed.
     pub(crate) fn retry(&self) {
         self.configure_broker(&self.state.lock());

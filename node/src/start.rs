@@ -13,7 +13,7 @@ use futures::FutureExt;
 use quorate_admin::api::{Code, Problem};
 use quorate_admin::{AdminSocket, ServerTls, serve_tcp, serve_unix};
 use quorate_broker::{Peers, ServingLease};
-use quorate_conf::{Config, Isolation};
+use quorate_conf::Config;
 use quorate_core::{BootstrapDiscovery, CoreConfig, SystemClock};
 use quorate_core::{BootstrapMode, CoreNode, NodeError, NodeSettings, Phase, Platform};
 use quorate_model::cluster::member::Roles;
@@ -23,7 +23,7 @@ use quorate_transport::{
     CookieKey, Credentials, Environment, PROTOCOLS, ProtocolRange, TokenError, TransportConfig,
     TransportTiming,
 };
-use quorate_wiring::{BrokerObserver, ClusterHandle, evict_clients_when_isolated, run_fencing};
+use quorate_wiring::{BrokerObserver, ClusterHandle};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::signal::unix::SignalKind;
@@ -41,14 +41,12 @@ use crate::memory;
 use crate::mqtt::BrokerMetricsHandle;
 use crate::platform::{OsPlatform, random_seed};
 use crate::process::{NodeRuntimes, Signals};
+use crate::services::{Services, wait_for_stop};
 use crate::terminal::{Failure, Output, stderr};
 use crate::{allocator, config, logging, mqtt, pki, process, watched_file};
 
 /// How long shutdown waits for in-flight admin requests.
 const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long shutdown waits for clients to be disconnected after a fatal error of the core or
-/// replicant.
-const FAILED_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// A replicant needs only the room to write its identity.
 const REPLICANT_BALLAST_BYTES: u64 = 1 << 20;
 
@@ -128,6 +126,8 @@ async fn serve(
     // nodes (`peers`). Both handles start empty and are passed to the broker later.
     let metrics = BrokerMetricsHandle::new(&config);
     let peers = Peers::default();
+    // Start fenced. `run_fencing` passes each change of the lease on to the broker.
+    peers.set_lease(ServingLease::Expired);
     logging::name_tenants_with(peers.tenant_reader());
     let platform = Arc::new(OsPlatform::new(dir, config.transport.bind));
     let (cookie, replicant_secret) = derive_shared_keys(&config);
@@ -164,24 +164,16 @@ async fn serve(
     let local_node = Arc::new(LocalNode::new(
         cluster.clone(),
         Arc::clone(&live_config),
-        metrics.clone(),
+        metrics,
         discovery.clone(),
         certificates,
     ));
     let service = admin::service(Arc::clone(&local_node));
-    if let Some(runtime) = &runtimes.connectors {
-        admin::start_workers(&local_node, runtime.handle());
-    }
     // Boxed tasks share one copy of tokio's task code.
     let mut tasks = JoinSet::new();
     tasks.spawn(admin::follow_config(Arc::clone(&local_node)).boxed());
     tasks.spawn(watched_file::watch::<AccessFile>(Arc::clone(&local_node)).boxed());
     tasks.spawn(watched_file::watch::<DeclarationsFile>(Arc::clone(&local_node)).boxed());
-    tasks.spawn(admin::collect_stats(Arc::clone(&local_node)).boxed());
-    tasks.spawn(admin::watch_lone_stall(Arc::clone(&local_node)).boxed());
-    tasks.spawn(admin::run_rebalances(Arc::clone(&local_node)).boxed());
-    tasks.spawn(admin::run_tenant_deletions(Arc::clone(&local_node)).boxed());
-    tasks.spawn(admin::run_relocations(Arc::clone(&local_node)).boxed());
     tasks.spawn(admin::run_publish_audit(Arc::clone(&local_node)).boxed());
     let (stop_admin, admin_stopping) = watch::channel(false);
     if let Some(tls) = admin_tls.clone() {
@@ -212,53 +204,17 @@ async fn serve(
         admin = %config.admin.bind,
         "node started"
     );
-    let (stop_mqtt, mqtt_stopping) = watch::channel(false);
-    // Start fenced. `run_fencing` passes each change of the lease on to the broker.
-    peers.set_lease(ServingLease::Expired);
-    // The operator may choose to keep serving without a lease, at the risk of losing messages.
-    let serve_when_isolated = config.cluster.isolation == Isolation::Serve;
-    runtimes
-        .cluster
-        .spawn(run_fencing(cluster.clone(), peers.clone(), serve_when_isolated).boxed());
-    let grace = config.cluster.isolation_grace.get();
-    runtimes
-        .cluster
-        .spawn(evict_clients_when_isolated(cluster.clone(), peers.clone(), grace).boxed());
-    let mqtt = mqtt::serve(
-        live_config,
-        cluster.clone(),
-        peers,
-        metrics,
-        wait_for_stop(mqtt_stopping),
-    );
-    let mut mqtt = runtimes.cluster.spawn(mqtt);
+    let mut services = Services::new(Arc::clone(&local_node), live_config, peers, runtimes);
     let result = tokio::select! {
         () = planned_stop(&mut signals, &local_node) => Ok(()),
         Ok(()) = stdin_eof(), if until_stdin_closes => Ok(()),
         // Completes only if the core or replicant hits a fatal error.
         failure = cluster.failed() => Err(Problem::new(Code::Internal, failure)),
-        exit = &mut mqtt => Err(mqtt::exit_problem(exit)),
+        problem = services.run() => Err(problem),
     };
     tracing::info!("node stopping");
     tasks.abort_all();
-    // A source needs the broker to finish its batch. After a fatal error, nothing can be committed.
-    if result.is_ok()
-        && let Some(workers) = local_node.workers.get()
-    {
-        workers.stop().await;
-    }
-    if !mqtt.is_finished() {
-        stop_mqtt.send_replace(true);
-        // Cut the drain short after a fatal error: this node can commit nothing more, and other
-        // nodes wait until it has exited.
-        let limit = match cluster.failed().now_or_never() {
-            Some(_) => FAILED_DRAIN_TIMEOUT,
-            None => Duration::MAX,
-        };
-        if let Ok(Ok(Err(problem))) = tokio::time::timeout(limit, mqtt).await {
-            tracing::warn!(error = %problem.error, "failed to drain MQTT clients");
-        }
-    }
+    services.stop(result.is_ok()).await;
     stop_admin.send_replace(true);
     admin::flush_publish_audit(&local_node).await;
     if let Some(discovery) = discovery {
@@ -479,11 +435,6 @@ async fn stdin_eof() -> Result<(), oneshot::error::RecvError> {
         let _ = sender.send(());
     });
     closed.await
-}
-
-async fn wait_for_stop(mut stop: watch::Receiver<bool>) {
-    // A closed channel means that the node has shut down, which also counts as a stop.
-    let _ = stop.wait_for(|is_stopping| *is_stopping).await;
 }
 
 fn member_version() -> String {

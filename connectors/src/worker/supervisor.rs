@@ -49,6 +49,7 @@ const CONNECTION_TEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Workers {
     shared: Arc<Shared>,
     shutdown: CancellationToken,
+    closed: CancellationToken,
     /// A worker that is to stop stays here until it has done so.
     by_id: Mutex<BTreeMap<ObjectId, Worker>>,
     /// Never locked before `by_id`.
@@ -130,11 +131,12 @@ impl Workers {
         let workers = Arc::new(Self {
             shared: Arc::new(shared),
             shutdown: CancellationToken::new(),
+            closed: CancellationToken::new(),
             by_id: Mutex::default(),
             arrivals: Mutex::default(),
         });
         let supervisor = Box::pin(Arc::clone(&workers).supervise());
-        // Detached: it ends with the host's runtime.
+        // Detached: it ends with `close`, or with the host's runtime.
         workers.shared.host.spawn(supervisor);
         workers
     }
@@ -147,6 +149,8 @@ impl Workers {
             }
         };
         tokio::select! {
+            biased;
+            () = self.closed.cancelled() => {}
             () = reviews => {}
             never = self.shared.log.run() => never,
         }
@@ -157,6 +161,11 @@ impl Workers {
         self.shutdown.cancel();
         let workers = std::mem::take(&mut *self.by_id.lock());
         join_all(workers.into_values().map(|worker| worker.task)).await;
+    }
+
+    /// Follows [`Self::stop`], and drops the checkpoints that are still uncommitted.
+    pub fn close(&self) {
+        self.closed.cancel();
     }
 
     pub fn statuses(&self) -> Vec<(Object, Status)> {

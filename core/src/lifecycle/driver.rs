@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use crate::lifecycle::active_member::{ActiveMember, SHUTDOWN_TIMEOUT};
 use crate::lifecycle::registration::IncarnationStatus;
 use crate::lifecycle::shard_host::Damage;
+use crate::lifecycle::tenure::Tenures;
 use crate::local::context::NodeContext;
 use crate::local::error::NodeError;
 use crate::local::identity::{Membership, MembershipState};
@@ -59,6 +60,7 @@ pub(crate) struct Lifecycle {
     /// Uses the node's socket while the node is looking for a cluster.
     bootstrap_transport: Mutex<Option<Transport>>,
     membership_lock: Mutex<()>,
+    tenures: Tenures,
     /// Notified when the cluster has marked the current incarnation down.
     lease_expired: Notify,
     repair: watch::Sender<Repair>,
@@ -82,6 +84,7 @@ impl Lifecycle {
             core: ShardedLock::default(),
             bootstrap_transport: Mutex::default(),
             membership_lock: Mutex::default(),
+            tenures: Tenures::default(),
             lease_expired: Notify::new(),
             repair: watch::Sender::new(Repair::NotNeeded),
             has_bound_before: AtomicBool::new(false),
@@ -111,6 +114,10 @@ impl Lifecycle {
     /// The tasks that outlive an incarnation. The group stops when the node begins to shut down.
     pub(crate) const fn tasks(&self) -> &TaskGroup {
         &self.tasks
+    }
+
+    pub(crate) const fn tenures(&self) -> &Tenures {
+        &self.tenures
     }
 
     /// Serialises changes of the membership state: init, join, leave, rejoin and shutdown.
@@ -152,6 +159,8 @@ impl Lifecycle {
         let identity = self.identity.get();
         let not_in_cluster = || NodeError::Failed(String::from("the node is not in a cluster"));
         let membership = identity.membership().ok_or_else(not_in_cluster)?;
+        let cluster = membership.cluster;
+        self.tenures.end_unless_in(cluster).await;
         self.stop_bootstrap_server().await;
         let socket = self.bind().await?;
         let start = ActiveMember::start(
@@ -165,6 +174,7 @@ impl Lifecycle {
         );
         let active = start.await?;
         self.replace_active_member(Some(Arc::clone(&active)));
+        self.tenures.begin(cluster);
         // `supervise` may stop the incarnation, so it cannot be one of the incarnation's tasks.
         self.tasks
             .spawn_graceful(Arc::clone(self).supervise(Arc::clone(&active)));
@@ -378,6 +388,7 @@ impl Lifecycle {
             return self.context.fail(error);
         }
         self.stop_incarnation().await;
+        self.tenures.end().await;
         self.operation.abort_join(JoinError::Removed);
         if let Err(error) = self.discard_old_stores().await {
             self.context.fail(error);

@@ -276,6 +276,8 @@ impl Joiner {
         // This node may have gained data or members while the request was in flight.
         self.check_can_abandon_cluster(pending.may_wipe)?;
         self.operation.begin(OperationStep::SwitchingCluster);
+        // The broker drains without delay only while its cluster still commits.
+        self.lifecycle.tenures().end().await;
         self.lifecycle.stop_incarnation().await;
         if self.lifecycle.tasks().is_stopping() {
             return Err(JoinError::Stopping);

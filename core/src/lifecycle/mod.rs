@@ -12,6 +12,7 @@
 //! - `application`: connects to a core to request admission.
 //! - `join`, `leave`: this core's side of a join or leave.
 //! - `repair`: rejoins under a new node ID when a store is damaged.
+//! - `tenure`: stops the users of one cluster before the core enters the next.
 //!
 //! See `docs/design/membership.md` for the protocol and its invariants.
 
@@ -25,3 +26,4 @@ pub(crate) mod recovery;
 pub(crate) mod registration;
 pub(crate) mod repair;
 pub(crate) mod shard_host;
+pub(crate) mod tenure;

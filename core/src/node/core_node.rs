@@ -43,6 +43,7 @@ use crate::lifecycle::leave::{self, Leaver};
 use crate::lifecycle::recovery::{self, Recovery, RecoveryError, RecoveryPlan};
 use crate::lifecycle::registration::IncarnationStatus;
 use crate::lifecycle::repair::Repairer;
+use crate::lifecycle::tenure::Tenure;
 use crate::local::context::{NodeContext, NodeSettings};
 use crate::local::error::NodeError;
 use crate::local::identity::{MemberStage, Membership, MembershipState, NodeIdentity};
@@ -376,6 +377,11 @@ impl CoreNode {
     pub async fn force_leave(&self, name: NodeName) -> Result<(), LeaveError> {
         let active = self.active().ok_or(LeaveError::NotInCluster)?;
         leave::force_leave(&active, name).await
+    }
+
+    /// Waits until this core is in a cluster. It enters no other while the result is held.
+    pub async fn hold_tenure(&self) -> Tenure {
+        self.lifecycle.tenures().hold().await
     }
 
     pub fn watch_operation(&self) -> watch::Receiver<Option<MembershipOperation>> {

@@ -1,12 +1,13 @@
 //! The running node, as the admin API's handlers see it.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::extract::{FromRequestParts, State};
 use axum::http::request::Parts;
+use parking_lot::RwLock;
 use quorate_admin::STALE_HEADER;
 use quorate_admin::api::{AdminRole, Code, Problem};
 use quorate_broker::{BrokerAdmin, Committed};
@@ -83,7 +84,7 @@ pub(crate) struct LocalNode {
     pub(super) retry_locks: RetryLocks,
     pub(super) stats: StatsHistory,
     /// Runs sinks and sources. Never set on a core that serves no clients.
-    pub(crate) workers: OnceLock<Arc<Workers>>,
+    pub(super) workers: RwLock<Option<Arc<Workers>>>,
 }
 
 /// As a handler's argument, whether its reads of a core's state may be served without a quorum.
@@ -139,11 +140,27 @@ impl LocalNode {
             oidc: OidcState::default(),
             publishes: PublishTally::default(),
             stats: StatsHistory::default(),
-            workers: OnceLock::new(),
+            workers: RwLock::default(),
         }
     }
 
-    pub(super) fn broker(&self) -> Result<&BrokerAdmin, Problem> {
+    /// Drops what describes the cluster that this node is no longer in. Its services have stopped.
+    pub(crate) fn forget_cluster(&self) {
+        let workers = self.workers.write().take();
+        if let Some(workers) = workers {
+            workers.close();
+        }
+        self.broker.detach();
+        self.is_stalled_alone.store(false, Ordering::Relaxed);
+        self.quorum.clear();
+        self.stats.clear();
+    }
+
+    pub(crate) fn workers(&self) -> Option<Arc<Workers>> {
+        self.workers.read().clone()
+    }
+
+    pub(super) fn broker(&self) -> Result<BrokerAdmin, Problem> {
         self.broker.admin().ok_or_else(|| {
             Problem::new(Code::Unavailable, "the node is not serving MQTT clients")
                 .with_hint("run `quorate cluster status` to see which nodes are ready")
@@ -151,8 +168,7 @@ impl LocalNode {
     }
 
     pub(super) fn worker_statuses(&self) -> Vec<(Object, Status)> {
-        self.workers
-            .get()
+        self.workers()
             .map(|workers| workers.statuses())
             .unwrap_or_default()
     }

@@ -50,6 +50,11 @@ impl QuorumContact {
         }
     }
 
+    pub(super) fn clear(&self) {
+        *self.lost_at.lock() = None;
+        self.outage_logins.lock().clear();
+    }
+
     /// Whether the latest check found no quorum, and no lease has been granted since.
     pub(super) fn is_lost(&self) -> bool {
         self.lost_at.lock().is_some() && !self.has_lease()

@@ -67,6 +67,13 @@ impl StatsHistory {
         samples.push_back(sample);
     }
 
+    pub(super) fn clear(&self) {
+        self.samples.lock().clear();
+        *self.findings.lock() = Findings::default();
+        *self.fault_tolerance.lock() = None;
+        self.backlogs.lock().clear();
+    }
+
     pub(super) fn has_reader(&self) -> bool {
         let read_at = *self.read_at.lock();
         read_at.is_some_and(|at| at.elapsed() < READER_MEMORY)

@@ -166,7 +166,7 @@ pub(super) fn node_usage(node: &LocalNode, ids: &[u32]) -> Vec<(usize, NodeUsage
     let mut usages = Vec::new();
     for (index, id) in ids.iter().take(TENANTS_PER_QUERY).enumerate() {
         let tenant = TenantId::new(*id);
-        let rates = broker.map(|broker| broker.tenant_rates(tenant));
+        let rates = broker.as_ref().map(|broker| broker.tenant_rates(tenant));
         let rates = rates.unwrap_or_default();
         let shards = backlogs.iter();
         let backlog = shards.filter_map(|shard| shard.by_tenant.get(&tenant));

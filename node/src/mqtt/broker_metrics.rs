@@ -1,9 +1,10 @@
 //! A shared handle to the MQTT broker's metrics. The admin API starts before the broker, so the
-//! handle is empty until the broker attaches to it.
+//! handle is empty until the broker attaches to it, and again while the node changes its cluster.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 
+use parking_lot::RwLock;
 use quorate_admin::HealthCheck;
 use quorate_admin::api::DrainStatus;
 use quorate_broker::{BrokerAdmin, Condition, Metrics};
@@ -43,8 +44,8 @@ impl ServingState {
 pub(crate) struct BrokerMetricsHandle {
     /// The node's own configuration had a listener at startup.
     expects_listeners: bool,
-    broker: Arc<OnceLock<Arc<Metrics>>>,
-    admin: Arc<OnceLock<BrokerAdmin>>,
+    broker: Arc<RwLock<Option<Arc<Metrics>>>>,
+    admin: Arc<RwLock<Option<BrokerAdmin>>>,
     /// The broker's start was delayed because no access file had been applied.
     has_awaited_file: Arc<AtomicBool>,
     pub(crate) drainer: Arc<Drainer>,
@@ -64,17 +65,23 @@ impl BrokerMetricsHandle {
     }
 
     pub(super) fn attach(&self, metrics: &Arc<Metrics>) {
-        // A process starts at most one broker, so the cell is still empty.
-        let _ = self.broker.set(Arc::clone(metrics));
+        *self.broker.write() = Some(Arc::clone(metrics));
     }
 
     pub(super) fn attach_admin(&self, admin: BrokerAdmin) {
-        let _ = self.admin.set(admin);
+        *self.admin.write() = Some(admin);
+    }
+
+    /// Forgets the broker, which has stopped.
+    pub(crate) fn detach(&self) {
+        *self.broker.write() = None;
+        *self.admin.write() = None;
+        self.has_awaited_file.store(false, Ordering::Relaxed);
     }
 
     /// `None` if no broker has started.
-    pub(crate) fn admin(&self) -> Option<&BrokerAdmin> {
-        self.admin.get()
+    pub(crate) fn admin(&self) -> Option<BrokerAdmin> {
+        self.admin.read().clone()
     }
 
     pub(crate) fn has_listeners(&self) -> bool {
@@ -94,8 +101,8 @@ impl BrokerMetricsHandle {
     }
 
     /// Returns the metrics, or `None` if no broker has started.
-    pub(crate) fn get(&self) -> Option<&Metrics> {
-        self.broker.get().map(|metrics| &**metrics)
+    pub(crate) fn get(&self) -> Option<Arc<Metrics>> {
+        self.broker.read().clone()
     }
 
     /// `None` if the node has no listeners, and was started without any.

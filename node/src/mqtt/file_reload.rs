@@ -3,7 +3,7 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
@@ -17,7 +17,7 @@ type ReloadRequest = oneshot::Sender<Result<(), StartError>>;
 #[derive(Default)]
 pub(crate) struct Reloader {
     /// Set when the broker starts. Senders wait while the queue is full.
-    requests: OnceLock<mpsc::Sender<ReloadRequest>>,
+    requests: Mutex<Option<mpsc::Sender<ReloadRequest>>>,
     /// The error of the latest reload, if it failed.
     failure: Mutex<Option<String>>,
 }
@@ -29,7 +29,8 @@ impl Reloader {
 
     /// Reloads the files now. Does nothing if the broker is not running.
     pub(crate) async fn reload(&self) -> Result<(), StartError> {
-        let Some(requests) = self.requests.get() else {
+        let requests = self.requests.lock().clone();
+        let Some(requests) = requests else {
             return Ok(());
         };
         let (request, result) = oneshot::channel();
@@ -42,8 +43,8 @@ impl Reloader {
     /// Must be called before the broker first reads the files, so that no change is missed.
     pub(super) fn watch(self: &Arc<Self>, live_config: &Arc<LiveConfig>) -> Watcher {
         let (sender, requests) = mpsc::channel(1);
-        // A process starts at most one broker, so the cell is still empty.
-        let _ = self.requests.set(sender);
+        *self.requests.lock() = Some(sender);
+        *self.failure.lock() = None;
         let loaded = live_config.get();
         let config = &loaded.config;
         Watcher {

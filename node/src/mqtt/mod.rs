@@ -1,4 +1,4 @@
-//! Runs the node's MQTT broker: starts it once the node holds a lease, and stops it on shutdown.
+//! Runs the node's MQTT broker: starts it once the node holds a lease, and stops it on request.
 //!
 //! `file_reload` reloads certificates and keys, and `broker_metrics` exposes the broker's counters
 //! to the admin API. `monitor` watches the broker's health and memory.
@@ -103,6 +103,7 @@ pub(crate) async fn serve(
     let drain_result = tokio::task::spawn_blocking(move || broker.drain()).await;
     // The drain has waited for the last proposals. Peers wait for this node until it deregisters.
     proposer.abort();
+    let _ = proposer.await;
     match drain_result {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(Problem::new(Code::Internal, error.to_string())),

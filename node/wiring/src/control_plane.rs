@@ -11,7 +11,7 @@ use quorate_model::state::command::Command;
 use quorate_model::state::command_size::command_bytes;
 use quorate_model::state::view::ClusterView;
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use crate::handle::{ClusterHandle, unavailable};
 use crate::log_driver::ClusterLogDriver;
@@ -28,20 +28,24 @@ pub struct ClusterControlPlane {
     cluster: ClusterHandle,
     proposals: mpsc::Sender<(Vec<Command>, ProposalCallback)>,
     runtime: Handle,
+    /// Closed when the proposer task ends.
+    running: watch::Receiver<()>,
 }
 
 impl ClusterControlPlane {
     /// Returns the control plane and its proposer task, which the caller must spawn. The task ends
-    /// when the control plane is dropped.
+    /// when the control plane is dropped. Aborting it also ends all requests to the message log.
     pub fn new(cluster: ClusterHandle) -> (Arc<Self>, BoxFuture<'static, ()>) {
         let (proposals, receiver) = mpsc::channel(PROPOSAL_QUEUE_CAPACITY);
+        let (running_guard, running) = watch::channel(());
         // An unboxed future would be compiled as part of the crate that spawns it. Release builds
         // do not optimise the server binary's crate, so box the future to have it compiled here.
-        let task = Box::pin(run_proposer(cluster.clone(), receiver));
+        let task = Box::pin(run_proposer(cluster.clone(), receiver, running_guard));
         let plane = Self {
             cluster,
             proposals,
             runtime: Handle::current(),
+            running,
         };
         (Arc::new(plane), task)
     }
@@ -102,7 +106,8 @@ impl ControlPlane for ClusterControlPlane {
 
     fn log_driver(self: Arc<Self>) -> Arc<dyn LogDriver> {
         let log = self.cluster.message_log();
-        Arc::new(ClusterLogDriver::new(log, self.runtime.clone()))
+        let running = self.running.clone();
+        Arc::new(ClusterLogDriver::new(log, self.runtime.clone(), running))
     }
 }
 
@@ -111,6 +116,7 @@ impl ControlPlane for ClusterControlPlane {
 async fn run_proposer(
     cluster: ClusterHandle,
     mut proposals: mpsc::Receiver<(Vec<Command>, ProposalCallback)>,
+    _running_guard: watch::Sender<()>,
 ) {
     // The proposal that starts the next batch.
     let mut next = proposals.recv().await;

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use quorate_broker::{LogCall, LogCallback, LogDriver};
 use quorate_transport::{Backoff, LogFuture, MessageLog};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 /// Precedes the report of a failed read of a stream, which the broker repeats at once.
 const OBJECT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -15,16 +16,19 @@ const OBJECT_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(crate) struct ClusterLogDriver {
     log: MessageLog,
     runtime: Handle,
+    /// Never changes. Closed once the broker has stopped.
+    running: watch::Receiver<()>,
     tail_backoff: ShardBackoff,
     catch_up_backoff: ShardBackoff,
     fetch_backoff: ShardBackoff,
 }
 
 impl ClusterLogDriver {
-    pub(crate) fn new(log: MessageLog, runtime: Handle) -> Self {
+    pub(crate) fn new(log: MessageLog, runtime: Handle, running: watch::Receiver<()>) -> Self {
         Self {
             log,
             runtime,
+            running,
             tail_backoff: ShardBackoff::default(),
             catch_up_backoff: ShardBackoff::default(),
             fetch_backoff: ShardBackoff::default(),
@@ -32,11 +36,18 @@ impl ClusterLogDriver {
     }
 
     /// The task is detached. A read is bounded by its timeout, and a write is retried until it
-    /// commits or the node stops.
+    /// commits or the broker stops. It must not reach the log of the node's next cluster.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         // The broker calls from its own threads, outside the runtime.
         let _entered = self.runtime.enter();
-        drop(quorate_core::spawn(task));
+        let mut running = self.running.clone();
+        drop(quorate_core::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = running.changed() => {}
+                () = task => {}
+            }
+        }));
     }
 
     fn spawn_read<T: Send + 'static>(

@@ -10,7 +10,7 @@ mod driver;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::{fmt, mem};
 
 use futures::FutureExt;
@@ -70,7 +70,7 @@ pub(super) struct PeersInner {
     /// The node-to-node transport and its tokio runtime. `None` until `set_transport` is called.
     network: RwLock<Option<(Transport, Handle)>>,
     /// Weak, so that a stopped broker is freed while this handle lives on.
-    broker: OnceLock<Weak<PeerContext>>,
+    broker: RwLock<Weak<PeerContext>>,
     /// Held by the link whose report about hints is being committed.
     pub(super) hint_reports: tokio::sync::Mutex<()>,
     /// The latest loss of hints for this node that the reactors have been told of.
@@ -260,8 +260,7 @@ impl Peers {
     /// Connects this handle to the newly started broker, and tells the broker what it has missed:
     /// the current lease, the policy, and whether the message log is in use.
     pub(crate) fn attach(&self, broker: &Arc<PeerContext>, control: &dyn ControlPlane) {
-        // A process has at most one broker, so a second call is ignored.
-        let _ = self.inner.broker.set(Arc::downgrade(broker));
+        *self.inner.broker.write() = Arc::downgrade(broker);
         // `members_changed` makes the same check, but may have run before the broker existed.
         control.view(&mut |view| {
             broker.policy.set(view.policy());
@@ -272,6 +271,21 @@ impl Peers {
         // The view may already make this node the publisher of the delayed messages.
         broker.mailboxes.broadcast(|| ReactorEvent::CatalogChanged);
         broker.lease.set(*self.inner.lease.lock());
+    }
+
+    /// Forgets the stopped broker, its lease and its links, before the node enters another cluster.
+    pub fn detach(&self) {
+        let inner = &self.inner;
+        *inner.broker.write() = Weak::new();
+        *inner.lease.lock() = ServingLease::Expired;
+        inner.members.lock().clear();
+        inner.cores.lock().clear();
+        inner.has_suspended.store(false, Ordering::Relaxed);
+        self.reconcile_links();
+        inner.receivers.lock().clear();
+        *inner.own_counts.lock() = MemberCounts::default();
+        inner.peer_counts.write().clear();
+        *inner.hints_lost_at.lock() = None;
     }
 
     /// Returns whether any other node serves clients.
@@ -432,7 +446,7 @@ impl PeersInner {
 
     /// Returns `None` before the broker has started and after it has been dropped.
     pub(super) fn broker(&self) -> Option<Arc<PeerContext>> {
-        self.broker.get()?.upgrade()
+        self.broker.read().upgrade()
     }
 
     pub(super) fn network(&self) -> Option<(Transport, Handle)> {

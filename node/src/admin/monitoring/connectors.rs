@@ -85,7 +85,7 @@ pub(super) fn local_alarms(node: &LocalNode) -> Vec<Alarm> {
     let mut alarms = Vec::new();
     let mut named = BTreeSet::new();
     // A sink's previous node may stop reporting it before its worker starts here.
-    let arrivals = node.workers.get().map(|workers| workers.arrivals());
+    let arrivals = node.workers().map(|workers| workers.arrivals());
     let mut statuses = arrivals.unwrap_or_default();
     statuses.extend(node.worker_statuses());
     for (Object { name, spec, .. }, status) in statuses {

@@ -14,7 +14,8 @@ use crate::certificates::CLUSTER_CA;
 
 fn expiries(node: &LocalNode) -> Vec<(String, Expiry)> {
     let core = node.core().ok();
-    node.certificates.expiries(core, node.broker.admin())
+    let broker = node.broker.admin();
+    node.certificates.expiries(core, broker.as_ref())
 }
 
 pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {

@@ -168,7 +168,7 @@ fn node_metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
         ClusterHandle::Replicant(replicant) => replicant_metrics(scrape, replicant),
     }
     if let Some(broker) = node.broker.admin() {
-        broker_metrics(scrape, broker);
+        broker_metrics(scrape, &broker);
     }
 }
 

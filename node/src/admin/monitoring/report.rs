@@ -130,6 +130,7 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
     let status = node.cluster.report().ok_or_else(not_in_cluster)?;
     let name = node.node_names();
     let broker = node.broker().ok();
+    let broker = broker.as_ref();
     let usage = ResourceUsage::read().unwrap_or_default();
     let uptime = node.started_at.elapsed();
     let memory = broker.and_then(|broker| broker.metrics().health.memory());
@@ -203,7 +204,7 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
 }
 
 fn overflowed_tenant(node: &LocalNode) -> Option<String> {
-    let of_broker = node.broker().ok().and_then(BrokerAdmin::last_overflow);
+    let of_broker = node.broker().ok().and_then(|broker| broker.last_overflow());
     let of_core = node.core().ok().and_then(|core| core.last_overflow());
     let (age, tenant) = of_broker.into_iter().chain(of_core).min()?;
     if age > OVERFLOWED_TENANT_MEMORY {

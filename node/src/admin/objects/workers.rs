@@ -44,8 +44,8 @@ pub(crate) fn start(node: &Arc<LocalNode>, runtime: &Handle) {
         services: Box::new(Services(Arc::clone(node))),
     });
     let max_sockets = connector_socket_limit(open_file_limit());
-    node.workers
-        .get_or_init(|| Workers::start(host, Box::new(NetworkOpener), max_sockets));
+    let workers = Workers::start(host, Box::new(NetworkOpener), max_sockets);
+    *node.workers.write() = Some(workers);
 }
 
 impl NodeServices for Services {
@@ -197,7 +197,7 @@ pub(in crate::admin) fn local_statuses(node: &LocalNode) -> Vec<(u64, WorkerInfo
 
 /// Serves `Query::Deliveries`. Each failing partition asks, so the response has nothing else.
 pub(in crate::admin) fn local_deliveries(node: &LocalNode, sink: ObjectId) -> Vec<(u64, u64)> {
-    let Some(workers) = node.workers.get() else {
+    let Some(workers) = node.workers() else {
         return Vec::new();
     };
     let counts = workers.deliveries(sink).into_iter();
@@ -305,8 +305,7 @@ pub(in crate::admin) async fn test_locally(
     result.map_err(|reason| Problem::new(Code::Configuration, reason))
 }
 
-fn local_workers(node: &LocalNode) -> Result<&Arc<Workers>, Problem> {
-    node.workers
-        .get()
+fn local_workers(node: &LocalNode) -> Result<Arc<Workers>, Problem> {
+    node.workers()
         .ok_or_else(|| try_again("the node runs no sinks or sources yet"))
 }
