@@ -255,6 +255,7 @@ impl<'a> Preview<'a> {
 mod tests {
     use quorate_model::ids::Revision;
     use quorate_model::message_log::{Addressees, Author, LoggedFor, Record};
+    use quorate_model::object::{ObjectName, StreamInput, StreamStart};
     use quorate_model::retained::QoS;
 
     use super::*;
@@ -353,6 +354,18 @@ mod tests {
         assert!(!reprocessed.is_equivalent_to(&third));
         assert_eq!(delivered(&reprocessed, 19, "b", false), "three");
         assert_eq!(delivered(&reprocessed, 9, "a", false), "dead");
+    }
+
+    #[test]
+    fn stream_sink_keeps_a_retried_dead_letter_that_it_no_longer_selects() {
+        let mut spec = sink(URL, "b", "one");
+        spec.sink_mut().unwrap().input = Some(StreamInput {
+            stream: ObjectName::new("stream").unwrap(),
+            start: StreamStart::Earliest,
+            rewinds: 0,
+        });
+        assert_eq!(delivered(&spec, 0, "a", true), "dead");
+        assert_eq!(delivered(&spec, 0, "b", true), "one");
     }
 
     #[test]

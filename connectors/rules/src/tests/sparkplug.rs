@@ -1,5 +1,9 @@
 //! `spb_decode`, aliases and topics. `pysparkplug` wrote the fixtures.
 
+use std::io::Write;
+
+use flate2::write::ZlibEncoder;
+use flate2::{Compression, GzBuilder};
 use proptest::prelude::ProptestConfig;
 use proptest::proptest;
 
@@ -77,6 +81,64 @@ fn birth_gives_data_messages_their_names_and_types() {
             run("[m.name, m.type, m.value] AS x", payload, aliases),
             rows.join("; ")
         );
+    }
+}
+
+fn envelope(body: &[u8]) -> Vec<u8> {
+    let mut payload = metric("algorithm", &[]);
+    put_bytes(4, b"SPBV1.0_COMPRESSED", &mut payload);
+    put_bytes(5, body, &mut payload);
+    payload
+}
+
+/// Makes several blocks.
+fn deflate(payload: &[u8]) -> Vec<u8> {
+    let mut encoder = ZlibEncoder::new(Vec::new(), Compression::default());
+    let (first, second) = payload.split_at(payload.len() / 2);
+    encoder.write_all(first).unwrap();
+    encoder.flush().unwrap();
+    encoder.write_all(second).unwrap();
+    encoder.finish().unwrap()
+}
+
+fn gzip(header: GzBuilder, payload: &[u8]) -> Vec<u8> {
+    let mut encoder = header.write(Vec::new(), Compression::default());
+    encoder.write_all(payload).unwrap();
+    encoder.finish().unwrap()
+}
+
+#[test]
+fn compressed_payload_is_decoded_like_a_plain_one() {
+    let header = GzBuilder::new().extra([0_u8, 1]).filename("f").comment("c");
+    for body in [
+        deflate(BIRTH),
+        gzip(GzBuilder::new(), BIRTH),
+        gzip(header, BIRTH),
+    ] {
+        let payload = envelope(&body);
+        let expected = run("d.seq AS s, m", BIRTH, None);
+        assert_eq!(run("d.seq AS s, m", &payload, None), expected);
+
+        for length in 0..body.len() {
+            assert!(decode(&envelope(&body[..length]), None).is_err());
+        }
+        let mut damaged = body.clone();
+        *damaged.last_mut().unwrap() ^= 1;
+        assert!(decode(&envelope(&damaged), None).is_err());
+    }
+    let twice = envelope(&deflate(&envelope(&deflate(BIRTH))));
+    assert_contains(&run("m", &twice, None), "compressed twice");
+}
+
+#[test]
+fn compressed_payload_cannot_exceed_the_budget() {
+    let mut large = Vec::new();
+    put_bytes(5, &vec![0; 1 << 20], &mut large);
+    // Each five bytes are four empty blocks, for which a decoder builds its tables.
+    let blocks = [0x02_u8, 0x08, 0x20, 0x80, 0x00].repeat(100);
+    let empty = [&[0x78, 0x9c], &blocks[..], &[0x03, 0, 0, 0, 0, 1]].concat();
+    for body in [deflate(&large), empty] {
+        assert_contains(&run("m", &envelope(&body), None), "exceeds its budget");
     }
 }
 

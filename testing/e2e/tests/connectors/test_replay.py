@@ -88,6 +88,25 @@ def test_overtaken_sink_raises_an_alarm_and_keeps_its_dead_letters(rig, stream, 
     assert payloads(take(sink, webhook)) == ["poison"]
 
 
+def test_dead_letter_on_a_former_topic_is_discarded_only_once_confirmed(
+    rig, stream, create, webhook
+):
+    sink = create("latest")
+    webhook.respond = lambda request: (400 if b"poison" in request.body else 200, {})
+    rig.publish("poison", "good")
+    take(sink, webhook)
+    sink.run("update", topic=f"{stream}/new", reprocess=True, yes=True)
+    sink.run("dead-letters", retry=True)
+    sink.wait_drained()
+    rig.assert_dead_letters(sink, "no longer selects")
+
+    with pytest.raises(CommandFailed, match="discards 1 message"):
+        sink.run("rewind", "--from=earliest")
+    sink.run("rewind", "--from=earliest", yes=True)
+    assert take(sink, webhook) == []
+    rig.assert_dead_letters(sink)
+
+
 def test_replay_uses_the_current_topics_and_omits_purged_messages(rig, stream, create, webhook):
     sink = create("latest")
     sink.run("pause")

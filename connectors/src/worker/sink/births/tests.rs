@@ -1,9 +1,12 @@
 //! Workers against the cores' real tables. Every birth has one alias, which is 1.
 
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flate2::Compression;
+use flate2::write::ZlibEncoder;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use quorate_model::ids::{ObjectId, Offset, Revision, StreamOffset, Timestamp};
@@ -84,6 +87,13 @@ fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     encoded
 }
 
+fn compress(payload: &[u8]) -> Vec<u8> {
+    let mut encoder = ZlibEncoder::new(Vec::new(), Compression::default());
+    encoder.write_all(payload).unwrap();
+    let body = encoder.finish().unwrap();
+    [field(4, b"SPBV1.0_COMPRESSED"), field(5, &body)].concat()
+}
+
 /// One partition.
 struct Rig<'c> {
     cores: &'c Cores,
@@ -97,6 +107,7 @@ struct Rig<'c> {
     client: &'static str,
     address: AddressHash,
     bd_seq: u8,
+    encode: fn(&[u8]) -> Vec<u8>,
 }
 
 impl<'c> Rig<'c> {
@@ -116,6 +127,7 @@ impl<'c> Rig<'c> {
             client: "edge",
             address: AddressHash(1),
             bd_seq: 0,
+            encode: <[u8]>::to_vec,
         }
     }
 
@@ -135,6 +147,7 @@ impl<'c> Rig<'c> {
             payload.extend(field(2, &[&field(1, name.as_bytes())[..], &ALIAS].concat()));
             let bd_seq = [field(1, b"bdSeq"), vec![0x58, self.bd_seq]];
             payload.extend(field(2, &bd_seq.concat()));
+            let payload = (self.encode)(&payload);
             let record = Record {
                 qos: QoS::AtMostOnce,
                 retain: false,
@@ -254,6 +267,37 @@ fn gap_in_seq_ends_the_names_of_that_node_until_it_is_reborn() {
         "NBIRTH/n 0 a, DBIRTH/n/d 1 b, NBIRTH/n 0 a, DDATA/n/d 1, NDATA/n 2",
         "?a",
     );
+}
+
+#[test]
+fn compressed_messages_have_names_and_numbers() {
+    let cores = Cores::default();
+    let mut rig = Rig::new(&cores, Share::WHOLE);
+    rig.encode = compress;
+    assert_eq!(rig.deliver("NBIRTH/n 0 a, NDATA/n 1, NDATA/n 3"), "a?");
+    assert_eq!(rig.deliver("NBIRTH/n 0 b, NDATA/n 1"), "b");
+    rig.encode = <[u8]>::to_vec;
+    assert_eq!(rig.deliver("NDEATH/n, NDATA/n 2"), "?");
+}
+
+#[test]
+fn compressed_bombs_cost_only_their_client_and_only_while_they_last() {
+    let cores = Cores::default();
+    let mut rig = Rig::new(&cores, Share::WHOLE);
+    // These empty blocks count as about 4 MiB of work.
+    rig.encode = |_| {
+        let mut body = vec![0x78_u8, 0x9c];
+        body.extend([0_u8, 0, 0, 0xff, 0xff].repeat(1_000));
+        [field(4, b"SPBV1.0_COMPRESSED"), field(5, &body)].concat()
+    };
+    rig.deliver(&["NDATA/n"; 20].join(", "));
+    rig.encode = compress;
+    assert_eq!(rig.deliver("NBIRTH/n 0 a, NDATA/n 1"), "?");
+    rig.client = "other";
+    assert_eq!(rig.deliver("NBIRTH/m 0 b, NDATA/m 1"), "b");
+    rig.client = "edge";
+    rig.time = Timestamp::new(10_000);
+    assert_eq!(rig.deliver("NBIRTH/n 0 a, NDATA/n 1"), "a");
 }
 
 #[test]
