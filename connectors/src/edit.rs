@@ -4,7 +4,7 @@
 use quorate_model::access::Tenants;
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{Offset, Timestamp};
-use quorate_model::message_log::FetchedMessage;
+use quorate_model::message_log::{FetchedMessage, MessageBatch};
 use quorate_model::object::{
     Edition, ObjectKind, ObjectSpec, Options, PartitionOffset, SchemaRegistry,
 };
@@ -150,6 +150,15 @@ fn mark_new_topics(old: &ObjectSpec, new: &mut ObjectSpec) {
     }
 }
 
+/// How many of the messages the current edition of the sealed `spec` skips by their topic.
+pub fn count_unselected(spec: &ObjectSpec, batch: &MessageBatch) -> Result<u64, InvalidSetting> {
+    let settings = load(spec, &Options::default(), Context::offline())?;
+    let unselected = batch
+        .messages()
+        .filter(|message| !settings.selects(message.topic));
+    Ok(unselected.count() as u64)
+}
+
 /// Evaluates a sink's rule and body on stored messages, without its target.
 pub struct Preview<'a> {
     kind: &'static Kind,
@@ -187,7 +196,7 @@ impl<'a> Preview<'a> {
     /// Each output is the body if the sink has a template for that. A long result is cut.
     pub fn outcome(&self, stored: &FetchedMessage<'_>, is_retry: bool) -> RuleOutcome {
         let edition = self.settings.edition_of(stored, is_retry);
-        let outcome = self.evaluate(self.settings.edition(edition), stored);
+        let outcome = self.evaluate(self.settings.edition(edition), stored, is_retry);
         outcome.unwrap_or_else(RuleOutcome::DeadLetter)
     }
 
@@ -195,11 +204,12 @@ impl<'a> Preview<'a> {
         &self,
         edition: &Settings,
         stored: &FetchedMessage<'_>,
+        is_retry: bool,
     ) -> Result<RuleOutcome, String> {
+        edition.check_topic(stored.topic, is_retry)?;
         if !edition.selects(stored.topic) {
             return Ok(RuleOutcome::OtherTopic);
         }
-        edition.check_topic(stored.topic)?;
         let message = Message::decode(stored, self.clock, &self.tenants);
         let message = message.ok_or("the record is malformed")?;
         let fields = message.fields(self.node, edition.spans_tenants);

@@ -94,10 +94,15 @@ impl Settings {
         self.stored_topics.is_empty() || self.stored_topics.iter().any(matches)
     }
 
-    /// Fails with the reason for a dead letter if this edition's rule is for other topics.
-    pub(crate) fn check_topic(&self, topic: &str) -> Result<(), &'static str> {
-        if self.rule.is_some() && !self.covers(topic) {
+    /// Fails with the reason for a dead letter if this edition's rule is for other topics. A message
+    /// that has been a dead letter was selected once, so it is never skipped by its topic.
+    pub(crate) fn check_topic(&self, topic: &str, is_retry: bool) -> Result<(), &'static str> {
+        let is_deselected = is_retry && !self.selects(topic);
+        if self.rule.is_some() && (is_deselected || !self.covers(topic)) {
             return Err("the rule no longer selects this topic; add it to FROM, and retry");
+        }
+        if is_deselected {
+            return Err("the sink no longer selects this topic; add it to the topics, and retry");
         }
         Ok(())
     }

@@ -75,13 +75,14 @@ impl<'a> Evaluator<'a> {
         &self,
         stored: &FetchedMessage<'_>,
         edition: EditionId,
+        is_retry: bool,
     ) -> Option<Outcome> {
         let settings = self.settings.edition(edition);
+        if let Err(reason) = settings.check_topic(stored.topic, is_retry) {
+            return Some(Outcome::Invalid(reason.to_owned()));
+        }
         if !settings.selects(stored.topic) {
             return Some(Outcome::Skipped);
-        }
-        if let Err(reason) = settings.check_topic(stored.topic) {
-            return Some(Outcome::Invalid(reason.to_owned()));
         }
         None
     }

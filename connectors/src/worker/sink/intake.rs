@@ -293,8 +293,9 @@ impl<'a> Intake<'a> {
         evaluator: &Evaluator<'_>,
         stored: &FetchedMessage<'_>,
         edition: EditionId,
+        is_retry: bool,
     ) -> Option<Outcome> {
-        if let Some(outcome) = evaluator.screen_topic(stored, edition) {
+        if let Some(outcome) = evaluator.screen_topic(stored, edition, is_retry) {
             return Some(outcome);
         }
         if !has_filter(self.reader.settings.edition(edition)) {
@@ -345,7 +346,7 @@ impl<'a> Intake<'a> {
             return;
         }
         let edition = self.reader.settings.edition_of(stored, false);
-        if self.screen(evaluator, stored, edition) == Some(Outcome::Skipped) {
+        if self.screen(evaluator, stored, edition, false) == Some(Outcome::Skipped) {
             self.exclude(stored.offset, HeldAs::AfterCursor);
         }
     }
@@ -378,7 +379,7 @@ impl<'a> Intake<'a> {
             unaccepted: None,
             clock: None,
         };
-        match self.screen(evaluator, stored, edition) {
+        match self.screen(evaluator, stored, edition, is_retry) {
             None => window.push(copy()),
             Some(Outcome::Skipped) => self.exclude(stored.offset, held_as),
             Some(outcome) => self.reject(copy(), outcome),

@@ -6,9 +6,11 @@
 use std::time::Duration;
 
 use quorate_admin::api::{Code, ObjectInfo, ObjectSettings, Problem};
+use quorate_connectors::edit;
 use quorate_model::ids::{ObjectId, Offset, StreamOffset};
 use quorate_model::message_log::objects::{
-    BulkAction, MessageFilter, ObjectRequest, Selection, StreamPosition,
+    BulkAction, ListRequest, MessageFilter, ObjectRequest, ObjectResponse, Selection,
+    StreamPosition,
 };
 use quorate_model::object::ObjectKind::{Sink, Stream};
 use quorate_model::object::{
@@ -17,15 +19,16 @@ use quorate_model::object::{
 use quorate_model::state::command::Command;
 
 use super::declarations::Change;
-use super::messages::{self, Scan};
+use super::messages::{self, Scan, malformed_response};
 use super::{catalog, streams, workers};
-use crate::admin::access::{confirm, try_again};
+use crate::admin::access::{blocking, confirm, try_again};
 use crate::admin::caller::Caller;
 use crate::admin::discard::{self, Loss};
 use crate::admin::local_node::LocalNode;
 use crate::admin::scope::Scope;
 
 const COUNT_TIME_LIMIT: Duration = Duration::from_secs(3);
+const MESSAGES_PER_PAGE: u32 = 1_000;
 
 pub(super) fn check_version(cluster_version: u16) -> Result<(), Problem> {
     if cluster_version >= 4 {
@@ -139,7 +142,8 @@ async fn seek(
     position.map_err(streams::outside_stream)
 }
 
-/// The waiting messages that a rewind to `start` skips, and those that lose their earlier rule.
+/// The waiting messages that a rewind to `start` skips, those that lose their earlier rule, and the
+/// dead letters that the replay would not deliver again.
 async fn loss(node: &LocalNode, sink: &Object, start: Offset) -> Result<Loss, Problem> {
     let cursor = seek(node, sink.id, StreamStart::Earliest)
         .await?
@@ -164,5 +168,42 @@ async fn loss(node: &LocalNode, sink: &Object, start: Offset) -> Result<Loss, Pr
             format!("this {effect} {bound}{messages} that sink `{name}` has yet to deliver")
         }));
     }
+    // The retries before `edited` have been counted as waiting.
+    let retries = count_unselected(node, sink, Selection::Retries, start.max(edited)).await?;
+    let dead_letters = count_unselected(node, sink, Selection::DeadLetters, start).await?;
+    let name = sink.name.plain();
+    loss.include(Loss::new(retries + dead_letters, |messages| {
+        format!(
+            "this discards {messages} among the dead letters of sink `{name}`, \
+             on topics that it no longer selects"
+        )
+    }));
     Ok(loss)
+}
+
+async fn count_unselected(
+    node: &LocalNode,
+    sink: &Object,
+    selection: Selection,
+    start: Offset,
+) -> Result<u64, Problem> {
+    let mut count = 0;
+    let mut next = Some(start);
+    while let Some(from) = next {
+        let request = ObjectRequest::List(ListRequest {
+            object: sink.id,
+            selection,
+            from,
+            limit: MESSAGES_PER_PAGE,
+        });
+        let ObjectResponse::List(listing) = messages::read(node, request).await? else {
+            return Err(malformed_response());
+        };
+        next = listing.next;
+        let spec = sink.spec.clone();
+        let count_page =
+            move || edit::count_unselected(&spec, &listing.batch).map_err(Problem::usage);
+        count += blocking(count_page).await?;
+    }
+    Ok(count)
 }
