@@ -4,6 +4,7 @@
 //! latest birth of the same edge node or device, which the caller has to keep as [`Aliases`].
 
 mod aliases;
+mod compression;
 mod datatype;
 mod payload;
 mod schema;
@@ -11,6 +12,7 @@ mod sequence;
 mod topic;
 
 pub use aliases::Aliases;
+pub use compression::Envelope;
 pub use payload::decode;
 pub(crate) use payload::decode_within;
 pub use sequence::{birth_death_seq, seq};

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::aliases::{Aliases, Declaration};
+use super::compression::Envelope;
 use super::datatype;
 use super::schema::{PAYLOAD, TYPES};
 use crate::budget::{Budget, NODE_BYTES};
@@ -18,6 +19,18 @@ pub fn decode<'a>(payload: &'a [u8], aliases: Option<&Aliases>) -> Result<Value<
 }
 
 pub(crate) fn decode_within<'a>(
+    payload: &'a [u8],
+    aliases: Option<&Aliases>,
+    budget: &Budget,
+) -> EvalResult<Value<'a>> {
+    let Some(envelope) = Envelope::parse(payload) else {
+        return decode_plain(payload, aliases, budget);
+    };
+    let plain = envelope.open_within(budget)?;
+    decode_plain(&plain, aliases, budget).map(Value::into_static)
+}
+
+fn decode_plain<'a>(
     payload: &'a [u8],
     aliases: Option<&Aliases>,
     budget: &Budget,

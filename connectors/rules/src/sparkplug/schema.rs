@@ -23,6 +23,9 @@ pub(super) const NAME_FIELD: u32 = 1;
 pub(super) const ALIAS_FIELD: u32 = 2;
 pub(super) const DATATYPE_FIELD: u32 = 4;
 pub(super) const TEMPLATE_FIELD: u32 = 18;
+/// Those of a compressed payload.
+pub(super) const UUID_FIELD: u32 = 4;
+pub(super) const BODY_FIELD: u32 = 5;
 /// Those that carry `seq` and `bdSeq`.
 pub(super) const SEQ_FIELD: u32 = 3;
 pub(super) const INT_VALUE_FIELD: u32 = 10;
@@ -57,8 +60,8 @@ fn payload() -> Vec<Field> {
         optional(1, "timestamp", Kind::Uint64),
         repeated(METRICS_FIELD, "metrics", METRIC),
         optional(SEQ_FIELD, "seq", Kind::Uint64),
-        optional(4, "uuid", Kind::String),
-        optional(5, "body", Kind::Bytes),
+        optional(UUID_FIELD, "uuid", Kind::String),
+        optional(BODY_FIELD, "body", Kind::Bytes),
     ]
 }
 

@@ -1,5 +1,6 @@
 //! Sums up a read for the cores, which decide from it which Sparkplug birth is in force.
 
+use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::ops::Bound;
 
@@ -10,13 +11,15 @@ use quorate_model::object::{
 };
 use quorate_model::stable_hash::{AddressHash, stable_hash};
 use quorate_model::tenant;
-use quorate_rules::sparkplug::{self, Aliases, Kind, Topic};
+use quorate_rules::sparkplug::{self, Aliases, Envelope, Kind, Topic};
 
 use super::{Histories, checks_seq};
 use crate::worker::sink::allowance::Allowances;
 
 /// A command ends with the event that reaches this size, including the metrics that it omits.
 const COMMAND_BYTES: usize = 256 * 1024;
+/// It also ends after this much decompression, so that the worker lets other tasks run.
+const COMMAND_WORK: usize = 16 << 20;
 
 /// The events of one command.
 pub(super) struct NodeEvents<'a> {
@@ -25,6 +28,7 @@ pub(super) struct NodeEvents<'a> {
     checks_seq: bool,
     partition: u8,
     allowances: &'a mut Allowances,
+    decompression: &'a mut Allowances,
     /// After the last message that was added, and the time of that.
     mark: BirthMark,
     time: Timestamp,
@@ -36,6 +40,7 @@ pub(super) struct NodeEvents<'a> {
     /// The nodes whose chain has been ended for lack of allowance, without a birth since.
     muted: HashSet<String>,
     bytes: usize,
+    work: usize,
 }
 
 /// How an event follows the previous one of its node. Between two births or deaths, a node's data
@@ -57,12 +62,14 @@ impl<'a> NodeEvents<'a> {
         partition: u8,
         mark: BirthMark,
         allowances: &'a mut Allowances,
+        decompression: &'a mut Allowances,
     ) -> Self {
         Self {
             tenant: sink.name.tenant(),
             checks_seq: checks_seq(sink),
             partition,
             allowances,
+            decompression,
             mark,
             time: Timestamp::default(),
             events: Vec::new(),
@@ -70,11 +77,12 @@ impl<'a> NodeEvents<'a> {
             born: HashSet::new(),
             muted: HashSet::new(),
             bytes: 0,
+            work: 0,
         }
     }
 
     pub(super) const fn is_full(&self) -> bool {
-        self.bytes >= COMMAND_BYTES
+        self.bytes >= COMMAND_BYTES || self.work >= COMMAND_WORK
     }
 
     pub(super) fn finish(self) -> (BirthMark, Timestamp, Vec<NodeEvent>) {
@@ -104,6 +112,11 @@ impl<'a> NodeEvents<'a> {
         let Some(record) = Record::decode(message.body) else {
             return;
         };
+        let payload = self.plain_payload(message, &record);
+        let record = Record {
+            payload: &payload,
+            ..record
+        };
         let Some(mut event) = self.describe(message, &record) else {
             return;
         };
@@ -128,6 +141,31 @@ impl<'a> NodeEvents<'a> {
             return;
         }
         self.push(event);
+    }
+
+    /// Empty if the payload cannot be decompressed, or not within the allowances. The message then
+    /// has no `seq`, and declares no names.
+    fn plain_payload<'r>(
+        &mut self,
+        message: &FetchedMessage<'_>,
+        record: &Record<'r>,
+    ) -> Cow<'r, [u8]> {
+        let Some(envelope) = Envelope::parse(record.payload) else {
+            return Cow::Borrowed(record.payload);
+        };
+        let client = record.author.client_key();
+        let holder = record.author.holder_key_in(self.tenant, message.topic);
+        let sender = Record::address_of(message.body).key_in(holder);
+        self.decompression.advance(message.time);
+        let Allowances { clients, senders } = &mut *self.decompression;
+        if !clients.has_room(client) || !senders.has_room(sender) {
+            return Cow::Borrowed(&[]);
+        }
+        let (payload, work) = envelope.open();
+        clients.charge(client, work);
+        senders.charge(sender, work);
+        self.work += work;
+        Cow::Owned(payload.unwrap_or_default())
     }
 
     /// Refers to a stored version, if the birth repeats that. Only other metrics count against the

@@ -45,6 +45,11 @@ const BURST_BYTES: u64 = 48 << 20;
 /// proxy can still fill the sink at once.
 const SENDER_BYTES_PER_MILLISECOND: u64 = 8 * BYTES_PER_MILLISECOND;
 const SENDER_BURST_BYTES: u64 = BURST_BYTES + (32 << 20);
+/// The budget that decompressing one client's messages may use, while all others wait.
+const WORK_PER_MILLISECOND: u64 = 32 << 10;
+const BURST_WORK: u64 = 64 << 20;
+const SENDER_WORK_PER_MILLISECOND: u64 = 2 * WORK_PER_MILLISECOND;
+const SENDER_BURST_WORK: u64 = 4 * BURST_WORK;
 
 /// By topic and partition.
 type Histories = BTreeMap<Arc<str>, BTreeMap<u8, History>>;
@@ -64,6 +69,7 @@ struct Renewal {
     warned: Option<Instant>,
     /// As of the mark.
     allowances: Allowances,
+    decompression: Allowances,
 }
 
 /// A parsed [`BirthHistory`].
@@ -92,6 +98,10 @@ impl Births {
                 allowances: Allowances {
                     clients: Buckets::new(BYTES_PER_MILLISECOND, BURST_BYTES),
                     senders: Buckets::new(SENDER_BYTES_PER_MILLISECOND, SENDER_BURST_BYTES),
+                },
+                decompression: Allowances {
+                    clients: Buckets::new(WORK_PER_MILLISECOND, BURST_WORK),
+                    senders: Buckets::new(SENDER_WORK_PER_MILLISECOND, SENDER_BURST_WORK),
                 },
             }),
         }
@@ -173,7 +183,10 @@ impl Births {
         };
         loop {
             let mut allowances = renewal.allowances.clone();
-            let mut events = NodeEvents::new(sink, self.share.partition, mark, &mut allowances);
+            let mut decompression = renewal.decompression.clone();
+            let partition = self.share.partition;
+            let mut events =
+                NodeEvents::new(sink, partition, mark, &mut allowances, &mut decompression);
             for (message, number) in read.batch.messages().zip(numbers) {
                 if events.is_full() {
                     break;
@@ -208,6 +221,8 @@ impl Births {
             mark = moved;
             allowances.forget_repaid();
             renewal.allowances = allowances;
+            decompression.forget_repaid();
+            renewal.decompression = decompression;
         }
     }
 
