@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
-from confluent_kafka.admin import AclBinding, AdminClient, NewPartitions
+from confluent_kafka.admin import AclBinding, AdminClient, NewPartitions, NewTopic
 
 from quorate_e2e.cluster import HOST, wait_until
 from quorate_e2e.connectors import TIMEOUT_SECONDS, CommandFailed, Connector
@@ -379,6 +379,43 @@ def test_forbidden_topic_costs_only_its_messages(rig, kafka, pki):
     rig.assert_dead_letters(sink, *["(?i)authorization"] * 5)
 
 
+def test_lost_partition_holds_up_only_its_publishers(rig, pki):
+    kafka = rig.cleanup.enter_context(Kafka(pki))
+    second = rig.cleanup.enter_context(kafka.second_broker())
+    admin = AdminClient(kafka.client_config)
+    for site, broker in [("up", 1), ("down", 2)]:
+        topic = NewTopic(f"{rig.name}-{site}", 1, replica_assignment=[[broker]])
+        admin.create_topics([topic])[topic.topic].result(TIMEOUT_SECONDS)
+        wait_until(f"{site} is available", lambda topic=topic: kafka.is_available(topic.topic))
+    sink = rig.sink(
+        f"kafka://{kafka.bootstrap}",
+        topic_template=rig.name + "-${payload.site}",
+        key="${payload.device}",
+        body="${payload.n}",
+        timeout="5m",
+    )
+    devices = [(rig.client(), site) for site in ["down", "up", "down", "up"]]
+
+    def publish(*numbers):
+        for device, (client, site) in enumerate(devices):
+            client.publish(rig.topic, *({"site": site, "device": device, "n": n} for n in numbers))
+
+    second.stop()
+    # All publishers share the first request.
+    sink.run("pause")
+    publish(0, 1)
+    sink.run("resume")
+    sink.wait_for_worker(delivered=4)
+    publish(2, 3)
+    assert f"{rig.name}-down" in sink.wait_for_worker(delivered=8)["last_error"]
+    second.start()
+    sink.wait_drained()
+    for device, (_, site) in enumerate(devices):
+        records = kafka.read(f"{rig.name}-{site}")
+        values = [record.value() for record in records if int(record.key()) == device]
+        assert values == numbered(4)
+
+
 def test_quota_and_timeouts_do_not_multiply_records(rig, kafka):
     configure_quota(kafka, "--add-config", "producer_byte_rate=200000")
     rig.cleanup.callback(configure_quota, kafka, "--delete-config", "producer_byte_rate")
@@ -680,6 +717,20 @@ def test_source_skips_nothing_of_a_recreated_topic(rig, kafka, last_value):
     produce(rig, kafka, [*numbered(5), "end"])
     source.run("resume")
     assert subscriber.receive_until(b"end") == numbered(5)
+
+
+def test_source_asks_before_it_forgets_its_offsets(rig, kafka):
+    subscriber = rig.subscriber(rig.name)
+    source = rig.source(create_topic(rig, kafka))
+    other = {"from": create_topic(rig, kafka, "-other")}
+    source.run("pause")
+    produce(rig, kafka, ["unread"])
+    with pytest.raises(CommandFailed, match="forgets its offsets"):
+        source.run("update", **other)
+    source.run("update", **{"from": f"kafka://{kafka.bootstrap},{kafka.bootstrap}/{rig.name}"})
+    source.run("resume")
+    assert payloads(subscriber.receive(1)) == [b"unread"]
+    source.run("update", yes=True, **other)
 
 
 def test_source_template_and_properties(rig, kafka):
