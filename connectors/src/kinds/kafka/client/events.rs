@@ -92,10 +92,16 @@ impl Events {
         if let Ok(result) = tokio::time::timeout(RECONNECT_TIME, &mut work).await {
             return result;
         }
+        self.check_connection()?;
+        work.await
+    }
+
+    /// Only for a producer.
+    pub(super) fn check_connection(&self) -> Result<(), Unavailable> {
         if self.is_down.load(Ordering::Relaxed) {
             return Err(self.connection_error());
         }
-        work.await
+        Ok(())
     }
 
     pub(super) fn on_response(&self) {

@@ -2,6 +2,7 @@
 //!
 //! - `sink`: settles a request's messages, across timeouts and failed producers.
 //! - `producer`: one idempotent producer, and what it knows about the topics.
+//! - `progress`: notices a partition that takes no records.
 //! - `size_limits`: asks how large a topic's batches may be.
 //! - `source`: assigns the partitions, and keeps the position.
 //! - `monitor`: finds a source's unreachable and new partitions, on connections of its own.
@@ -17,6 +18,7 @@ mod decompress;
 mod events;
 mod monitor;
 mod producer;
+mod progress;
 mod reader;
 mod sink;
 mod size_limits;

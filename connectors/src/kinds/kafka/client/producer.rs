@@ -16,10 +16,11 @@ use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{
     BaseProducer, BaseRecord, DeliveryResult, Producer as _, ProducerContext, PurgeConfig,
 };
-use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio::time::{Instant, timeout};
 
 use super::events::Events;
+use super::progress::{Outstanding, Progress, StoredCount};
 use super::size_limits::size_limits;
 use super::thread::Polled;
 use super::{LOOKUP_TIMEOUT, METADATA_INTERVAL, POLL_INTERVAL, client_config};
@@ -38,6 +39,7 @@ pub(super) const MAX_QUEUED_RECORDS: usize = 256 * 1024;
 const MISSING_TOPIC_MEMORY: Duration = Duration::from_secs(2);
 const CREATION_ATTEMPTS: usize = 5;
 const CREATION_PAUSE: Duration = Duration::from_millis(200);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 type Listing = HashMap<String, Topic>;
 
@@ -60,12 +62,21 @@ pub(super) enum Report {
     Failed(Code),
 }
 
+/// A report that may not have arrived yet.
+pub(super) struct PendingReport {
+    receiver: oneshot::Receiver<Report>,
+    pub(super) progress: Arc<Progress>,
+}
+
 pub(super) struct Producer {
     client: Polled<BaseProducer<Events>>,
     /// A record of at least this size is alone in its batch.
     pub(super) batch_bytes: usize,
     topics: tokio::sync::Mutex<Topics>,
     known_to: Mutex<HashMap<String, HashSet<i32>>>,
+    /// By topic and partition.
+    progress: Mutex<HashMap<String, HashMap<i32, Arc<Progress>>>>,
+    stored: StoredCount,
 }
 
 #[derive(Default)]
@@ -81,12 +92,14 @@ pub(super) struct Receipt {
     report: oneshot::Sender<Report>,
     /// The batch size to try next. `None` for a record that is alone in its batch.
     smaller_batch_bytes: Option<usize>,
+    outstanding: Outstanding,
 }
 
 impl Producer {
     pub(super) async fn start(
         config: &SinkConfig<'_>,
         batch_bytes: usize,
+        stored: StoredCount,
     ) -> Result<Self, Unavailable> {
         let mut properties = client_config(&config.connection);
         properties
@@ -113,6 +126,8 @@ impl Producer {
             batch_bytes,
             topics: tokio::sync::Mutex::default(),
             known_to: Mutex::default(),
+            progress: Mutex::default(),
+            stored,
         })
     }
 
@@ -179,13 +194,25 @@ impl Producer {
             .insert(partition);
     }
 
+    pub(super) fn progress(&self, topic: &str, partition: i32) -> Arc<Progress> {
+        let mut topics = self.progress.lock();
+        if let Some(progress) = topics.get(topic).and_then(|known| known.get(&partition)) {
+            return Arc::clone(progress);
+        }
+        let progress = Arc::new(Progress::new(partition, Arc::clone(&self.stored)));
+        let known = topics.entry(topic.to_owned()).or_default();
+        known.insert(partition, Arc::clone(&progress));
+        progress
+    }
+
+    /// `progress` is that of the record's partition.
     pub(super) fn enqueue(
         &self,
         topic: &str,
-        partition: i32,
+        progress: Arc<Progress>,
         record: &Record,
         max_bytes: Option<usize>,
-    ) -> Result<oneshot::Receiver<Report>, Report> {
+    ) -> Result<PendingReport, Report> {
         let mut headers = OwnedHeaders::new_with_capacity(record.headers.len());
         for (key, value) in &record.headers {
             let value = Some(value);
@@ -196,16 +223,43 @@ impl Producer {
         let receipt = Box::new(Receipt {
             report,
             smaller_batch_bytes: may_share_batch.then(|| self.smaller_batch_bytes(max_bytes)),
+            outstanding: Outstanding::new(&progress),
         });
         let record = BaseRecord::with_opaque_to(topic, receipt)
-            .partition(partition)
+            .partition(progress.partition)
             .key(&record.key)
             .payload(&record.value)
             .timestamp(record.timestamp_ms)
             .headers(headers);
         match self.client.send(record) {
-            Ok(()) => Ok(receiver),
+            Ok(()) => Ok(PendingReport { receiver, progress }),
             Err((error, _)) => Err(Report::from_error(&error)),
+        }
+    }
+}
+
+impl PendingReport {
+    /// Must not be called again once it has returned the report.
+    pub(super) fn try_take(&mut self) -> Option<Report> {
+        match self.receiver.try_recv() {
+            Ok(report) => Some(report),
+            Err(TryRecvError::Closed) => Some(Report::Displaced),
+            Err(TryRecvError::Empty) => None,
+        }
+    }
+
+    /// Like [`Self::try_take`], but waits unless the partition is stalled. Cancel safe.
+    pub(super) async fn take_unless_stalled(&mut self) -> Option<Report> {
+        loop {
+            if let Some(report) = self.try_take() {
+                return Some(report);
+            }
+            if self.progress.is_stalled() {
+                return None;
+            }
+            if let Ok(result) = timeout(STALL_CHECK_INTERVAL, &mut self.receiver).await {
+                return Some(result.unwrap_or(Report::Displaced));
+            }
         }
     }
 }
@@ -245,6 +299,7 @@ impl ProducerContext for Events {
         let mut report = match result {
             Ok(_) => {
                 self.on_response();
+                receipt.outstanding.on_stored();
                 Report::Stored
             }
             Err((error, _)) => Report::from_error(error),

@@ -4,6 +4,9 @@
 //!
 //! Idempotence covers only the producer's own retries. A message is therefore never handed over
 //! while it has a record without a report, even if the worker has given up on that request.
+//!
+//! A request does not wait for a stalled partition. It *defers* the publishers that need it, settles
+//! the messages of the others, and then fails.
 
 use std::borrow::Cow;
 use std::cell::LazyCell;
@@ -15,11 +18,11 @@ use murmur2::{KAFKA_SEED, murmur2};
 use parking_lot::Mutex;
 use quorate_model::ids::Offset;
 use rdkafka::error::RDKafkaErrorCode as Code;
-use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::Instant;
 
 use super::missing_topic;
-use super::producer::{MAX_BATCH_BYTES, MAX_QUEUED_RECORDS, Producer, Report};
+use super::producer::{MAX_BATCH_BYTES, MAX_QUEUED_RECORDS, PendingReport, Producer, Report};
+use super::progress::{STALL_TIME, StoredCount};
 use crate::contract::{
     Attempt, Delivery, Fault, Limits, Order, Outcome, SendError, Sending, Sink, Unavailable,
     encode_all,
@@ -51,9 +54,10 @@ struct KafkaSink<'a> {
     batch_bytes: Mutex<HashMap<String, usize>>,
     /// The reports that ended requests have left for their retries. A purged message has no retry,
     /// so the oldest entries go when there are more than a producer can hold.
-    unclaimed: Mutex<BTreeMap<Position, oneshot::Receiver<Report>>>,
+    unclaimed: Mutex<BTreeMap<Position, PendingReport>>,
     /// By topic, of those that exist.
     refusals: Mutex<HashMap<String, Vec<Refusal>>>,
+    stored: StoredCount,
 }
 
 /// A recent rejection that also applies to other records. Sending those would fail the producer
@@ -86,13 +90,17 @@ struct Request<'a> {
     sink: &'a KafkaSink<'a>,
     encoder: &'a Encoder,
     entries: Vec<Entry<'a>>,
+    /// The publishers with a message for a stalled partition. They leave when the round ends.
+    deferred: HashSet<u64>,
+    /// Why the first of them was deferred.
+    stall: Option<SendError>,
 }
 
 struct Entry<'a> {
     delivery: &'a Delivery<'a>,
     topic: Cow<'a, str>,
     /// Set while a producer has the record.
-    report: Option<oneshot::Receiver<Report>>,
+    report: Option<PendingReport>,
     /// The partition, if it did not know the producer when the record was handed over.
     introduces_to: Option<i32>,
 }
@@ -104,6 +112,7 @@ pub(in crate::kinds::kafka) fn new_sink(config: SinkConfig<'_>) -> Box<dyn Sink 
         batch_bytes: Mutex::default(),
         unclaimed: Mutex::default(),
         refusals: Mutex::default(),
+        stored: StoredCount::default(),
     })
 }
 
@@ -140,7 +149,7 @@ impl Sink for KafkaSink<'_> {
                 let producer = self.producer(batch_bytes).await?;
                 request.run_round(&producer).await?;
             }
-            Ok(())
+            request.stall.take().map_or(Ok(()), Err)
         })
     }
 }
@@ -165,7 +174,8 @@ impl KafkaSink<'_> {
         if let Some(producer) = producers.get(&batch_bytes) {
             return Ok(Arc::clone(producer));
         }
-        let producer = Arc::new(Producer::start(&self.config, batch_bytes).await?);
+        let stored = Arc::clone(&self.stored);
+        let producer = Arc::new(Producer::start(&self.config, batch_bytes, stored).await?);
         producers.insert(batch_bytes, Arc::clone(&producer));
         Ok(producer)
     }
@@ -179,6 +189,24 @@ impl KafkaSink<'_> {
         let mut sizes = self.batch_bytes.lock();
         let size = sizes.entry(topic.to_owned()).or_insert(bytes);
         *size = bytes.min(*size);
+    }
+
+    /// Settles those of `entries` that Kafka has stored, and leaves the missing reports to a retry.
+    fn abandon<'e>(&self, entries: impl Iterator<Item = Entry<'e>>) {
+        let mut unclaimed = self.unclaimed.lock();
+        for entry in entries {
+            let Some(mut report) = entry.report else {
+                continue;
+            };
+            match report.try_take() {
+                Some(Report::Stored) => entry.delivery.settle(Outcome::Delivered),
+                Some(_) => {}
+                None => drop(unclaimed.insert(position(entry.delivery), report)),
+            }
+        }
+        while unclaimed.len() > MAX_QUEUED_RECORDS {
+            unclaimed.pop_first();
+        }
     }
 
     /// An estimate, with a fast codec that compresses about as well as the sink's.
@@ -227,10 +255,12 @@ impl<'a> Request<'a> {
             sink,
             encoder,
             entries,
+            deferred: HashSet::new(),
+            stall: None,
         }
     }
 
-    /// `None` once all messages are settled. Topics with small batches are slow, so they go last.
+    /// `None` once no message is left. Topics with small batches are slow, so they go last.
     fn largest_batch_bytes(&self) -> Option<usize> {
         let topics = self.entries.iter().map(|entry| &*entry.topic);
         topics.map(|topic| self.sink.batch_bytes(topic)).max()
@@ -244,7 +274,28 @@ impl<'a> Request<'a> {
         let reports = self.await_reports(producer);
         producer.events().unless_still_down(reports).await??;
         self.entries.retain(|entry| !entry.delivery.is_settled());
+        let deferred = self.entries.extract_if(.., |entry| {
+            self.deferred.contains(&entry.delivery.message.publisher())
+        });
+        self.sink.abandon(deferred);
         enqueued
+    }
+
+    fn defer(&mut self, producer: &Producer, index: usize, partition: i32) {
+        let entry = &self.entries[index];
+        self.deferred.insert(entry.delivery.message.publisher());
+        if self.stall.is_some() {
+            return;
+        }
+        let reason = format!(
+            "partition {partition} of Kafka topic `{}` has stored no record for over {STALL_TIME:?}; \
+             check its leader and in-sync replicas",
+            entry.topic
+        );
+        self.stall = Some(match producer.events().check_connection() {
+            Ok(()) => SendError::new(Fault::Full, reason),
+            Err(outage) => outage.into(),
+        });
     }
 
     async fn enqueue(&mut self, producer: &Producer) -> Result<(), SendError> {
@@ -256,7 +307,8 @@ impl<'a> Request<'a> {
         let mut introductions = HashSet::new();
         for index in 0..self.entries.len() {
             let entry = &self.entries[index];
-            if self.sink.batch_bytes(&entry.topic) != producer.batch_bytes {
+            let is_deferred = self.deferred.contains(&entry.delivery.message.publisher());
+            if is_deferred || self.sink.batch_bytes(&entry.topic) != producer.batch_bytes {
                 continue;
             }
             let Some((topic, listed)) = listing.get_key_value(&*entry.topic) else {
@@ -274,11 +326,17 @@ impl<'a> Request<'a> {
             if introductions.contains(&(topic, partition)) {
                 continue;
             }
+            let progress = producer.progress(topic, partition);
+            if progress.is_stalled() {
+                // Further records would fill the queue that all partitions share.
+                self.defer(producer, index, partition);
+                continue;
+            }
             let is_first = !producer.is_known_to(topic, partition);
             if is_first {
                 introductions.insert((topic, partition));
             }
-            match producer.enqueue(topic, partition, &record, listed.max_bytes) {
+            match producer.enqueue(topic, progress, &record, listed.max_bytes) {
                 Ok(report) => self.entries[index].report = Some(report),
                 // No later message may overtake this one.
                 Err(report) => return self.on_report(producer, index, report).await,
@@ -319,10 +377,14 @@ impl<'a> Request<'a> {
     async fn await_reports(&mut self, producer: &Producer) -> Result<(), SendError> {
         let mut result = Ok(());
         for index in 0..self.entries.len() {
-            let Some(report) = &mut self.entries[index].report else {
+            let Some(pending) = &mut self.entries[index].report else {
                 continue;
             };
-            let report = report.await.unwrap_or(Report::Displaced);
+            let partition = pending.progress.partition;
+            let Some(report) = pending.take_unless_stalled().await else {
+                self.defer(producer, index, partition);
+                continue;
+            };
             self.entries[index].report = None;
             result = result.and(self.on_report(producer, index, report).await);
         }
@@ -404,22 +466,7 @@ impl<'a> Request<'a> {
 
 impl Drop for Request<'_> {
     fn drop(&mut self) {
-        let mut unclaimed = self.sink.unclaimed.lock();
-        for entry in &mut self.entries {
-            let Some(mut report) = entry.report.take() else {
-                continue;
-            };
-            match report.try_recv() {
-                Ok(Report::Stored) => entry.delivery.settle(Outcome::Delivered),
-                Err(TryRecvError::Empty) => {
-                    drop(unclaimed.insert(position(entry.delivery), report));
-                }
-                Ok(_) | Err(TryRecvError::Closed) => {}
-            }
-        }
-        while unclaimed.len() > MAX_QUEUED_RECORDS {
-            unclaimed.pop_first();
-        }
+        self.sink.abandon(self.entries.drain(..));
     }
 }
 
