@@ -12,7 +12,7 @@ use quorate_model::object::{
 use crate::contract::Kind;
 use crate::definition::{check, connector_of, load};
 use crate::kinds::http::body_escape;
-use crate::kinds::{find_kind, session_of};
+use crate::kinds::{find_kind, kafka_topic_of, session_of};
 use crate::message::Message;
 use crate::rule_test::RuleOutcome;
 use crate::settings::escaping::{self, ESCAPE};
@@ -75,6 +75,13 @@ pub fn reshapes(old: &ObjectSpec, new: &ObjectSpec) -> Result<bool, InvalidSetti
 pub fn leaves_session(old: &ObjectSpec, new: &ObjectSpec) -> bool {
     let before = old.connector().and_then(session_of);
     let after = new.connector().and_then(session_of);
+    old.kind() == ObjectKind::Source && before.is_some() && before != after
+}
+
+/// Whether `old` is a Kafka source, and `new` has no use for its offsets.
+pub fn forgets_offsets(old: &ObjectSpec, new: &ObjectSpec) -> bool {
+    let before = old.connector().and_then(kafka_topic_of);
+    let after = new.connector().and_then(kafka_topic_of);
     old.kind() == ObjectKind::Source && before.is_some() && before != after
 }
 

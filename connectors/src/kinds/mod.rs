@@ -7,6 +7,7 @@ mod postgres;
 
 use quorate_model::object::ObjectKind;
 
+pub(crate) use self::kafka::kafka_topic_of;
 pub use self::mqtt::attribution::original_client;
 pub(crate) use self::mqtt::republish::passes_clears;
 pub use self::mqtt::republish::{REPUBLISH_URL, SPARKPLUG_CERTIFICATES};

@@ -24,6 +24,8 @@ mod unsupported;
 
 use std::collections::BTreeMap;
 
+use quorate_model::object::ConnectorSpec;
+
 #[cfg(feature = "kafka")]
 use self::client::{connect_source, new_sink};
 use self::connection::{Connection, SASL, bootstrap_servers};
@@ -34,7 +36,7 @@ use self::position::Position;
 use self::unsupported::{connect_source, new_sink};
 use crate::contract::{Kind, Open, OpenedSink, OpenedSource};
 use crate::loop_guard::{BRIDGE_USERS, History, LOOP_GUARD, LoopGuard};
-use crate::settings::{Context, InvalidSetting, OptionSpec, PerEdition, Settings};
+use crate::settings::{Context, InvalidSetting, OptionSpec, PerEdition, Settings, Url};
 
 const COMPRESSION: OptionSpec =
     OptionSpec::new("compression", "none, gzip, snappy, lz4 or zstd").or("lz4");
@@ -154,6 +156,13 @@ fn open_source(settings: &Settings, position: String) -> OpenedSource<'_> {
         position,
         start,
     }))
+}
+
+/// The topic to which a source's offsets belong. `None` for another kind.
+pub(crate) fn kafka_topic_of(source: &ConnectorSpec) -> Option<String> {
+    let url = Url::parse(&source.url).ok()?;
+    let is_kafka = SOURCE.schemes.contains(&url.scheme.as_str());
+    is_kafka.then(|| url.resource())
 }
 
 fn default_group(context: &Context) -> String {

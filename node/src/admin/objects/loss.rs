@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use quorate_admin::api::Problem;
-use quorate_connectors::edit::leaves_session;
+use quorate_connectors::edit::{forgets_offsets, leaves_session};
 use quorate_model::ids::{ObjectId, Offset, TenantId, Timestamp};
 use quorate_model::message_log::objects::{
     Amount, ListRequest, ObjectRequest, ObjectResponse, ObjectSizes, ObjectStats, PendingAction,
@@ -55,6 +55,13 @@ pub(super) async fn of_changes(
                 total.include(Loss::of_unknown_size(format!(
                     "with another client ID or broker, {} leaves its session behind, and any \
                      messages that wait in it",
+                    label(object)
+                )));
+            }
+            if new.is_some_and(|spec| forgets_offsets(&object.spec, spec)) {
+                total.include(Loss::of_unknown_size(format!(
+                    "when it leaves its Kafka topic, {} forgets its offsets, and leaves any \
+                     unread records behind",
                     label(object)
                 )));
             }
