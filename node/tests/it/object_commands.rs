@@ -11,7 +11,7 @@ use crate::support::assertions::{EXIT_CONFIG, EXIT_USAGE, assert_contains};
 use crate::support::client::{connect_v5, message};
 use crate::support::command::{CommandOutput, run, words};
 use crate::support::mqtt::resume;
-use crate::support::node::Node;
+use crate::support::node::{FAST_TIMING, Node};
 use crate::support::scripted_node::ScriptedNode;
 use crate::support::wait::{wait_for_text, wait_for_value};
 
@@ -487,6 +487,44 @@ fn declarations_are_applied_from_the_configuration_and_by_command() {
     assert_eq!(stdout(&node, &apply), "made 0 changes; 1000 unchanged\n");
     stdout(&node, &format!("{apply} --prune --yes"));
     assert_eq!(total("queue"), 0);
+}
+
+#[test]
+fn new_core_undoes_nothing_with_outdated_declarations() {
+    let queue =
+        |name: &str, topic: &str| format!("[[queue]]\nname = '{name}'\ntopics = ['{topic}']\n");
+    for (outdated, reverted) in [
+        (queue("jobs", "old"), "queue `jobs`"),
+        (queue("gone", "gone"), "queue `gone`"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let start = |name: &str, text: &str| {
+            let path = dir.path().join(format!("{name}.declarations"));
+            fs::write(&path, text).unwrap();
+            let setting = format!("cluster.declarations={}", path.display());
+            let settings = vec![setting, FAST_TIMING.to_owned()];
+            let node = Node::new(dir.path(), name).with(settings).started();
+            node.wait_for_log("applied the declarations file");
+            node
+        };
+        let founder = start("core1", &(queue("jobs", "new") + &queue("gone", "gone")));
+        stdout(&founder, "queue delete gone --yes");
+        let current = stdout(&founder, "export");
+        let joiner = start("core2", &outdated);
+        let core = founder.core_address();
+        let token = founder.create_core_token();
+        let join = format!("node join --core {core} --token {token} --wipe --yes");
+        stdout(&joiner, &join);
+
+        wait_for_text(&["file_refused", reverted], || {
+            Ok(founder.cli("cluster alarms --json").stdout)
+        });
+        assert_eq!(stdout(&founder, "export"), current);
+
+        let path = dir.path().join("core2.declarations");
+        fs::write(path, queue("jobs", "edited")).unwrap();
+        wait_for_text(&["edited"], || Ok(founder.cli("export").stdout));
+    }
 }
 
 #[test]

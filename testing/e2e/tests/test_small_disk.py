@@ -277,3 +277,32 @@ def test_restart_with_lower_limits_waits_for_a_confirmation(binary, limit):
         node.cli("config", "reload", "--yes")
         wait_until("the limit is in force", lambda: dropped(cluster))
         wait_until("the alarm ends", lambda: "limits_unconfirmed" not in alarms(node))
+
+
+def test_repeated_config_set_confirms_the_limit_of_an_interrupted_one(binary):
+    change = ("config", "set", "sessions.max_backlog_messages", "1", "--yes")
+    with local_cluster(binary, 3, 1) as cluster:
+        cluster.start()
+        leader = cluster.leader()
+        [replicant] = cluster.replicants
+        mqtt.create_session(replicant, "meter", "meter")
+        with mqtt.connect(replicant, "publisher") as publisher:
+            for _ in range(20):
+                publisher.publish("meter", b"reading")
+
+        def has_dropped():
+            return any(core.metric("quorate_message_log_dropped_total") for core in cluster.cores)
+
+        # After its commit, the command waits for this core.
+        silent = next(core for core in cluster.cores if core is not leader)
+        silent.process.send_signal(signal.SIGSTOP)
+        cluster.spawn(leader.command(*change))
+        wait_until("it is committed", lambda: cluster.count_log_lines('action="config.set"'))
+        leader.stop(signal.SIGKILL)
+        silent.process.send_signal(signal.SIGCONT)
+        cluster.start([leader])
+        wait_until("it is noticed", lambda: has_dropped() or "limits_unconfirmed" in alarms(leader))
+
+        leader.cli(*change)
+        wait_until("the limit is in force", has_dropped, timeout=30)
+        wait_until("the alarm ends", lambda: "limits_unconfirmed" not in alarms(leader))
