@@ -27,8 +27,13 @@ impl WatchedFile for DeclarationsFile {
         DeclaredObjects::parse(text).map(Self)
     }
 
-    async fn apply(self, node: &LocalNode, _: ClusterId, _: Occasion) -> Result<(), Problem> {
-        let plan = apply_declarations_file(node, &self.0).await?;
+    async fn apply(
+        self,
+        node: &LocalNode,
+        _: ClusterId,
+        occasion: Occasion,
+    ) -> Result<(), Problem> {
+        let plan = apply_declarations_file(node, &self.0, occasion).await?;
         tracing::info!(
             changed = plan.schemas.len() + plan.changes.len(),
             unchanged = plan.unchanged,

@@ -7,15 +7,16 @@ use axum::Json;
 use axum::extract::State;
 use quorate_admin::QueryParams;
 use quorate_admin::api::{
-    ApplyOptions, ApplyPlan, Code, Declarations, DiscardOptions, Problem, TenantParam,
+    ApplyOptions, ApplyPlan, ChangeAction, Code, Declarations, DiscardOptions, Problem, TenantParam,
 };
-use quorate_model::object::{CatalogCommand, CatalogRejection, PayloadSchema};
+use quorate_model::ids::ObjectId;
+use quorate_model::object::{Catalog, CatalogCommand, CatalogRejection, PayloadSchema};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply};
 use utoipa_axum::routes;
 
 use super::audience::{is_visible, local_tenants};
-use super::declarations::{Change, DeclaredObjects};
+use super::declarations::{Change, DeclaredObjects, Plan};
 use super::{catalog, edits, loss, schemas, stream_sinks};
 use crate::admin::access::{blocking, confirm};
 use crate::admin::caller::Caller;
@@ -23,6 +24,7 @@ use crate::admin::discard;
 use crate::admin::local_node::{HandlerState, LocalNode, Router, log_change};
 use crate::admin::problems::from_rejection;
 use crate::admin::scope::Scope;
+use crate::watched_file::Occasion;
 
 /// Keeps a Raft entry within its limit even if every change is of the largest size.
 const MAX_BATCH_CHANGES: usize = 20;
@@ -69,7 +71,7 @@ async fn import_declarations(
 ) -> Result<Json<ApplyPlan>, Problem> {
     let mut declared = blocking(move || DeclaredObjects::parse_in(scope, &text)).await?;
     declared.fit_into(local_tenants(&node)?.quotas(scope.tenant));
-    apply(&node, &caller, scope, &declared, options)
+    apply(&node, &caller, scope, &declared, options, Occasion::Change)
         .await
         .map(Json)
 }
@@ -78,6 +80,7 @@ async fn import_declarations(
 pub(crate) async fn apply_declarations_file(
     node: &LocalNode,
     declared: &DeclaredObjects,
+    occasion: Occasion,
 ) -> Result<ApplyPlan, Problem> {
     let caller = Caller::local(node.config.node.name.as_str());
     let result = apply(
@@ -86,6 +89,7 @@ pub(crate) async fn apply_declarations_file(
         Scope::DEFAULT,
         declared,
         ApplyOptions::default(),
+        occasion,
     )
     .await;
     result.map_err(|mut problem| {
@@ -103,6 +107,7 @@ async fn apply(
     scope: Scope,
     declared: &DeclaredObjects,
     options: ApplyOptions,
+    occasion: Occasion,
 ) -> Result<ApplyPlan, Problem> {
     let version = catalog::cluster_version(node).await?;
     let (before, secrets) = catalog::current_with_secrets(node).await?;
@@ -114,6 +119,9 @@ async fn apply(
         options.prune,
         version,
     )?;
+    if occasion == Occasion::Join {
+        require_nothing_undone(&before, &plan)?;
+    }
     stream_sinks::resolve_declared_starts(node, &before, &mut plan.changes).await?;
     if options.dry_run {
         return Ok(plan.into_info());
@@ -149,6 +157,28 @@ async fn apply(
     // An empty plan waits too, because the attempt that made the changes may not have.
     confirm(node, revision).await?;
     Ok(plan.into_info())
+}
+
+/// Refuses the plan of a file that may be outdated, unless it only adds what the cluster has never
+/// had. The cores that form a cluster together can thus apply their files.
+fn require_nothing_undone(catalog: &Catalog, plan: &Plan) -> Result<(), Problem> {
+    // The catalog keeps no names of deleted objects, but they leave gaps in its consecutive IDs.
+    let mut first_ids = (1..=catalog.len() as u64 + 1).map(ObjectId::new);
+    let has_deleted_any = first_ids.any(|id| catalog.is_deleted(id));
+    let mut changes = plan.changes.iter().map(|change| &change.info);
+    let object = changes.find(|info| has_deleted_any || info.action != ChangeAction::Create);
+    let object = object.map(|info| format!("{} `{}`", info.kind, info.name));
+    let schema = plan.schemas.iter().find(|schema| schema.id.version > 1);
+    let schema = schema.map(|schema| format!("schema `{}`", schema.id.name.plain()));
+    let Some(subject) = schema.or(object) else {
+        return Ok(());
+    };
+    let error = format!(
+        "this core has not applied a file in this cluster yet, and its file differs from the \
+         cluster in {subject}; copy the current one, or apply this one by adding a comment to it \
+         while the core runs"
+    );
+    Err(Problem::new(Code::Configuration, error))
 }
 
 /// A command with its audit entry.
