@@ -118,6 +118,7 @@ async fn set_config(
         .chars()
         .take(MAX_AUDITED_CHARS)
         .collect();
+    let sets_limits = request.values.keys().any(|key| is_within(key, "sessions"));
     let edit = |values: &mut BTreeMap<String, String>| {
         // An entry that was set by itself would override that of a new table.
         let is_replaced = |set: &str| request.values.keys().any(|key| is_within(set, key));
@@ -136,7 +137,7 @@ async fn set_config(
         }
         Ok(())
     };
-    change(&node, &caller, "config.set", target, edit).await
+    change(&node, &caller, "config.set", target, sets_limits, edit).await
 }
 
 /// Remove a cluster-wide value, or all those of a section such as `listeners.tcp.NAME`, so that
@@ -161,16 +162,29 @@ async fn unset_config(
         Err(problem
             .with_hint("run `quorate config show --origin` to see where its value comes from"))
     };
-    change(&node, &caller, "config.unset", key.clone(), edit).await
+    let sets_limits = is_within(&key, "sessions");
+    change(
+        &node,
+        &caller,
+        "config.unset",
+        key.clone(),
+        sets_limits,
+        edit,
+    )
+    .await
 }
 
 /// Has all nodes check the edited values, commits them, and waits until they are in force.
 /// If a node fails in spite of its check, commits the previous values again.
+///
+/// `sets_limits` says whether the request names a `sessions.*` key. It then confirms those limits,
+/// even if no value changes: an interrupted request may have committed them without doing so.
 async fn change(
     node: &LocalNode,
     caller: &Caller,
     action: &'static str,
     target: String,
+    sets_limits: bool,
     edit: impl FnOnce(&mut BTreeMap<String, String>) -> Result<(), Problem>,
 ) -> Result<Json<ConfigApplied>, Problem> {
     // Concurrent changes through this core take turns. Those through others fail the commit.
@@ -185,7 +199,6 @@ async fn change(
     let preview = move |config: &LiveConfig| Ok(config.preview(&draft)?.config.sessions);
     let limits = in_background(node, preview).await?;
     // Limits that await a confirmation must not hold up other changes.
-    let sets_limits = session_keys(&before) != session_keys(&BTreeMap::from_iter(values.clone()));
     let new_limits = sets_limits.then_some(&limits);
     let checks = match validate(node, caller, &before, &values, new_limits).await {
         Ok(checks) => checks,
@@ -281,13 +294,6 @@ async fn loss(
         loss.include(Loss::of_service(disconnect.clone()));
     }
     Ok(loss)
-}
-
-fn session_keys(values: &BTreeMap<String, String>) -> Vec<(&String, &String)> {
-    let values = values.iter();
-    values
-        .filter(|(key, _)| is_within(key, "sessions"))
-        .collect()
 }
 
 /// Lets the cores enforce `limits`, after the caller has accepted what they discard.
