@@ -355,7 +355,10 @@ impl Members {
             silent_since.retain(|_, since| since.elapsed() < SILENCE_MEMORY);
             silent_since.contains_key(&member.id)
         };
-        let limit = if !member.is_up() || is_silent {
+        // The shorter limits are for members that may be gone, which this node is not.
+        let limit = if self.is_local(member.id) {
+            query.timeout()
+        } else if !member.is_up() || is_silent {
             DOWN_MEMBER_TIMEOUT
         } else if member.roles.is_replicant() {
             query.timeout()
@@ -442,9 +445,7 @@ impl Members {
     async fn call(&self, node: NodeId, query: &Query, limit: Duration) -> Result<Bytes, Problem> {
         // Serialisation cannot fail: a query consists of strings and numbers.
         let query = Bytes::from(serde_json::to_vec(query).unwrap_or_default());
-        let mut local_node = None;
-        self.cluster.view(|view| local_node = view.local_node());
-        let response = match self.local.get().filter(|_| local_node == Some(node)) {
+        let response = match self.local.get().filter(|_| self.is_local(node)) {
             Some(handler) => timeout(limit, handler(None, query)).await.ok(),
             None => {
                 let transport = self.cluster.transport().ok_or_else(not_in_cluster)?;
@@ -458,6 +459,12 @@ impl Members {
         response
             .filter(|response| !response.is_empty())
             .ok_or_else(no_response)
+    }
+
+    fn is_local(&self, node: NodeId) -> bool {
+        let mut local_node = None;
+        self.cluster.view(|view| local_node = view.local_node());
+        local_node == Some(node)
     }
 }
 

@@ -140,7 +140,8 @@ fn report(applied: &ConfigApplied, output: &Output) {
     }
     if !applied.unconfirmed.is_empty() {
         output.warning(&format!(
-            "these nodes will apply the change when they are back in contact: {}",
+            "these nodes have not confirmed the change, and will apply it when they have caught up \
+             or are back in contact: {}",
             applied.unconfirmed.join(", ")
         ));
     }
