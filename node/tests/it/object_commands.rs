@@ -240,7 +240,7 @@ fn cancelling_all_delayed_messages_continues_to_the_end() {
     node.respond_in_turn("DELETE /delayed", parts);
     let output = node.cli("delayed cancel --all --yes");
     assert_eq!(output.expect_success(), "cancelled 7 delayed messages\n");
-    assert_contains(node.requests().last().unwrap(), "from=7-9");
+    assert_contains(node.requests().last().unwrap(), "from=7%2D9");
 }
 
 fn read_a_stream(node: &Node) {
