@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::support::assertions::{EXIT_CONFIG, EXIT_USAGE, assert_contains};
 use crate::support::client::{connect_v5, message};
+use crate::support::cluster::Cluster;
 use crate::support::command::{CommandOutput, run, words};
 use crate::support::mqtt::resume;
 use crate::support::node::{FAST_TIMING, Node};
@@ -525,6 +526,31 @@ fn new_core_undoes_nothing_with_outdated_declarations() {
         fs::write(path, queue("jobs", "edited")).unwrap();
         wait_for_text(&["edited"], || Ok(founder.cli("export").stdout));
     }
+}
+
+#[test]
+fn established_core_applies_its_first_declarations() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = |name| Node::new(dir.path(), name).with([FAST_TIMING]).started();
+    let mut cluster = Cluster::new(vec![start("core1")]);
+    cluster.add(start("core2"));
+    let path = dir.path().join("declarations.toml");
+    let declare = |topic: &str| {
+        let text = format!("[[queue]]\nname = 'jobs'\ntopics = ['{topic}']\n");
+        fs::write(&path, format!("discard_messages = true\n{text}")).unwrap();
+    };
+    let core = &mut cluster.cores[0];
+    declare("before");
+    stdout(core, &format!("apply {}", path.display()));
+    let record = core.dir.join("applied-declarations.cluster");
+    wait_for_value("the record", true, || record.exists());
+
+    core.kill();
+    declare("edited");
+    let setting = format!("cluster.declarations={}", path.display());
+    core.settings.push(setting);
+    core.start_as_member();
+    wait_for_text(&["edited"], || Ok(core.cli("export").stdout));
 }
 
 #[test]
