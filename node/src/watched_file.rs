@@ -143,6 +143,23 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
     }
 }
 
+/// Notes each cluster that this core is in without such a file. One that it gets later is then an
+/// operator's change, which it has not brought along.
+pub(crate) async fn record_absence<F: WatchedFile>(node: Arc<LocalNode>) {
+    if !node.config.node.roles.is_core() || F::path(&node.config).is_some() {
+        return;
+    }
+    let record = Record(node.config.node.data_dir.join(F::RECORD));
+    let mut recorded = None;
+    loop {
+        let cluster = wait_for_cluster(&node).await;
+        if recorded != Some(cluster) && record.write_cluster(cluster).is_ok() {
+            recorded = Some(cluster);
+        }
+        sleep(node.config.cluster.timeouts().file_reload).await;
+    }
+}
+
 /// The files that say what this core applied last, and in which cluster.
 struct Record(PathBuf);
 
@@ -160,8 +177,12 @@ impl Record {
     }
 
     fn write(&self, cluster: ClusterId, fingerprint: &[u8]) -> io::Result<()> {
-        fs::write(self.cluster_path(), cluster.to_string())?;
+        self.write_cluster(cluster)?;
         fs::write(&self.0, fingerprint)
+    }
+
+    fn write_cluster(&self, cluster: ClusterId) -> io::Result<()> {
+        fs::write(self.cluster_path(), cluster.to_string())
     }
 
     fn cluster_path(&self) -> PathBuf {
