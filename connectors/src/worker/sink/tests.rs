@@ -207,7 +207,11 @@ impl Sink for Rig {
             if has(HANGING) {
                 return std::future::pending().await;
             }
-            if has(UNENCODABLE) {
+            let has_item = |item: &'static str| {
+                let mut outputs = request.iter().map(|each| each.output());
+                outputs.any(|output| *output.get("item") == Value::from(item))
+            };
+            if has(UNENCODABLE) || has_item("unencodable") {
                 for delivery in request {
                     delivery.settle(Outcome::Invalid(String::from("no")));
                 }
@@ -224,9 +228,9 @@ impl Sink for Rig {
             let times = request.iter().map(|each| each.message.received_ms);
             target.times.extend(times);
             assert!(request.len() <= self.setup.batch_size);
-            let is_bad = |each: &&Delivery<'_>| *each.output().get("item") == Value::from("bad");
             let fault = fault
-                .or(request.iter().any(is_bad).then_some(Fault::Rejected))
+                .or(has_item("bad").then_some(Fault::Rejected))
+                .or(has_item("failing").then_some(Fault::Ambiguous))
                 .or(has(INVALID).then_some(Fault::Invalid))
                 .or(has(FAILING).then_some(Fault::Ambiguous))
                 .or(has(THROTTLED).then_some(Fault::Overloaded))
@@ -1495,4 +1499,26 @@ async fn next_worker_continues_a_long_array_unless_the_rule_has_changed() {
     rig.target.lock().outputs = 0;
     rig.run(rig.drain_within(25)).await;
     assert_eq!(rig.target.lock().outputs, 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn turn_without_a_delivery_does_not_put_off_the_verdict() {
+    let rig = Rig::new(Setup {
+        options: &[
+            ("max_rate", "4"),
+            ("max_backoff", "500ms"),
+            ("max_attempts", "2"),
+        ],
+        ..FOREACH
+    });
+    rig.shard()
+        .append(0, r#"{"all":["unencodable","failing"]}"#);
+    rig.run(async {
+        for _ in 0..30 {
+            rig.shard().append(1, array(1));
+            wait(1).await;
+        }
+    })
+    .await;
+    assert_eq!(rig.shard().dead_letters.len(), 1);
 }
