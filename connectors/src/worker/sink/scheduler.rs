@@ -538,7 +538,7 @@ impl Scheduler {
             self.review_rejections(attempt, &request, &mut response, now);
         }
         let Some(error) = response.error else {
-            self.end_turn(request.messages, response.outcomes, &response.rests);
+            self.end_turn(request, response.outcomes, &response.rests);
             if !removed.is_empty() {
                 self.window.remove(&removed);
             }
@@ -649,10 +649,13 @@ impl Scheduler {
     /// Ends an attempt that has not failed. The messages without an outcome return to their lanes.
     fn end_turn(
         &mut self,
-        messages: Vec<Loaded>,
+        request: Request,
         outcomes: Vec<Option<Outcome>>,
         rests: &BTreeMap<LaneKey, Instant>,
     ) {
+        let (messages, history) = (request.messages, request.history);
+        // A retry can spend its turn on outputs that it has found to be bad before.
+        let keeps_history = messages.len() == 1 && history.failures > 0;
         let mut served = BTreeSet::new();
         if outcomes.contains(&None) {
             for (message, outcome) in messages.iter().zip(&outcomes) {
@@ -664,7 +667,10 @@ impl Scheduler {
         let left = self.settle_all(messages, outcomes, rests);
         let mut lanes = Vec::new();
         for lane in left.chunk_by(|one, next| one.lane == next.lane) {
-            let pace = if lane[0].is_partly_sent() {
+            let offset = lane[0].offset;
+            let pace = if keeps_history {
+                Pace::Resuming { offset, history }
+            } else if lane[0].is_partly_sent() {
                 Pace::Continuing
             } else {
                 Pace::Full
