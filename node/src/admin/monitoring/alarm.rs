@@ -231,6 +231,17 @@ mod tests {
     }
 
     #[test]
+    fn name_in_a_backlog_alarm_cannot_pass_for_a_command() {
+        let client = ClientId::in_tenant(TenantId::DEFAULT, "`reboot`").unwrap();
+        let filter = TopicFilter::in_tenant(TenantId::DEFAULT, "$share/g/`reboot`").unwrap();
+        for consumer in [ReaderId::Session(client), ReaderId::Group(filter)] {
+            let raised = alarm_about(consumer);
+            assert!(raised.summary.contains(r"\u{60}reboot\u{60}"));
+            assert!(!raised.action.contains("`reboot"));
+        }
+    }
+
+    #[test]
     fn backlog_alarm_of_a_group_leads_to_its_members() {
         let filter = TopicFilter::in_tenant(TenantId::new(1), "$share/g/c/#").unwrap();
         let raised = alarm_about(ReaderId::Group(filter));
