@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use super::access::blocking;
 use super::caller::Caller;
 use super::local_node::LocalNode;
+use crate::terminal::escape_backquotes;
 
 /// Ends before a client gives up, and before the draft of an access file expires.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -191,7 +192,7 @@ async fn of_readers(
     let mut loss = Loss::new(backlog(node, sessions).await?, |messages| match sessions {
         [only] => {
             let name = only.plain_name();
-            format!("this discards {messages} of the session {name:?}")
+            escape_backquotes(&format!("this discards {messages} of the session {name:?}"))
         }
         _ => format!("this discards {messages} of {} sessions", sessions.len()),
     });

@@ -29,6 +29,7 @@ use super::objects::held_back::{self, Authors};
 use super::objects::messages::resolve_matching;
 use super::scope::Scope;
 use super::users::{check_not_login, parse_name};
+use crate::terminal::escape_backquotes;
 
 /// Ends before the client's timeout.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(500);
@@ -171,10 +172,10 @@ async fn cost_of_undo(node: &LocalNode, name: &UserName) -> Result<Loss, Problem
         Some(count) if count.messages == 1 => String::from(", and 1 delayed message is released"),
         Some(count) => format!(", and {} delayed messages are released", count.messages),
     };
+    let user = escape_backquotes(&format!("{:?}", name.plain()));
     Ok(Loss::of_service(format!(
-        "this forgets the latest revocation of {:?} and any earlier ones: all passwords and tokens \
-         that they have ended work again{released}",
-        name.plain()
+        "this forgets the latest revocation of {user} and any earlier ones: all passwords and \
+         tokens that they have ended work again{released}"
     )))
 }
 

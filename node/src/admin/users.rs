@@ -26,6 +26,7 @@ use super::objects::held_back::{self, Authors};
 use super::problems::from_rejection;
 use super::scope::Scope;
 use super::search::Search;
+use crate::terminal::escape_backquotes;
 
 const MAX_KEEP_OLD_SECONDS: u64 = 366 * 24 * 60 * 60;
 
@@ -372,8 +373,9 @@ pub(super) fn check_not_login(
         return Ok(());
     }
     let owner = policy.tenants().name_of(owner).unwrap_or_default();
-    let error = format!("{name:?} is a login, not a user name");
-    let hint = format!("name the user {plain:?}, and give `--tenant {owner}`");
+    let error = escape_backquotes(&format!("{name:?} is a login, not a user name"));
+    let user = escape_backquotes(&format!("{plain:?}"));
+    let hint = format!("name the user {user}, and give `--tenant {owner}`");
     Err(Problem::usage(error).with_hint(hint))
 }
 

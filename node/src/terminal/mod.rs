@@ -12,6 +12,6 @@ pub(crate) use self::output::Output;
 pub(crate) use self::palette::{ColorChoice, Palette, Tone};
 pub(crate) use self::table::{Cell, Table};
 pub(crate) use self::text::{
-    display_name, escape_controls, one_line, preview, rough_duration, shell_quote, shell_word,
-    with_tenant_flag,
+    display_name, escape_backquotes, escape_controls, one_line, preview, rough_duration,
+    shell_quote, shell_word, with_tenant_flag,
 };

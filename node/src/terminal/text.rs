@@ -60,6 +60,12 @@ pub(crate) fn escape_controls(bytes: &[u8]) -> String {
     text
 }
 
+/// Escapes the backquotes in text that a client has chosen. In an alarm, a diagnosis or an error,
+/// they would mark a suggested command. A name within a command needs `shell_word` instead.
+pub(crate) fn escape_backquotes(text: &str) -> String {
+    text.replace('`', "\\u{60}")
+}
+
 /// Returns the beginning of a text payload on one line, or the size of a binary one.
 pub(crate) fn preview(payload: &Payload) -> String {
     if payload.encoding == PayloadEncoding::Base64 && payload.decoded.is_none() {

@@ -36,6 +36,7 @@ use crate::admin::members::Query;
 use crate::admin::problems::{UNKNOWN_CLIENT_HINT, from_rejection, unexpected_response};
 use crate::admin::scope::Scope;
 use crate::admin::search::Search;
+use crate::terminal::escape_backquotes;
 
 const KICK_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -109,8 +110,11 @@ pub(super) async fn show_client(
         .await
         .pop();
     client.map(Json).ok_or_else(|| {
-        Problem::new(Code::NotFound, format!("no client with ID {id:?}"))
-            .with_hint(UNKNOWN_CLIENT_HINT)
+        Problem::new(
+            Code::NotFound,
+            escape_backquotes(&format!("no client with ID {id:?}")),
+        )
+        .with_hint(UNKNOWN_CLIENT_HINT)
     })
 }
 

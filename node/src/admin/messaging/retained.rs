@@ -34,6 +34,7 @@ use crate::admin::discard::{self, Loss};
 use crate::admin::local_node::{HandlerState, Router, log_change};
 use crate::admin::scope::Scope;
 use crate::admin::search::Search;
+use crate::terminal::escape_backquotes;
 
 const SHARE_LEVEL: &str = "$share";
 const PREVIEW_BYTES: usize = 128;
@@ -128,7 +129,7 @@ async fn show_retained(
     let retained = list.get(&topic).ok_or_else(|| {
         Problem::new(
             Code::NotFound,
-            format!("no retained message on {:?}", topic.plain()),
+            escape_backquotes(&format!("no retained message on {:?}", topic.plain())),
         )
         .with_hint("run `quorate retained list` to see the topics")
     })?;

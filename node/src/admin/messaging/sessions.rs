@@ -37,6 +37,7 @@ use crate::admin::problems::unexpected_response;
 use crate::admin::scope::Scope;
 use crate::admin::search::Search;
 use crate::admin::users::check_not_login;
+use crate::terminal::escape_backquotes;
 
 /// How long a request waits for sessions to be deleted or handed over. With the wait for the
 /// confirmation that follows, it ends before the client's timeout.
@@ -186,7 +187,7 @@ pub(super) async fn show_session(
     session.map(Json).ok_or_else(|| {
         Problem::new(
             Code::NotFound,
-            format!("no persistent session for client {client:?}"),
+            escape_backquotes(&format!("no persistent session for client {client:?}")),
         )
         .with_hint("run `quorate session list` to see all sessions")
     })
@@ -325,11 +326,11 @@ async fn unreadable_backlog(
     let Some(filter) = denied.await? else {
         return Ok(Loss::default());
     };
-    let filter = filter.plain();
+    let filter = escape_backquotes(&format!("{:?}", filter.plain()));
     Ok(Loss::new(
         discard::backlog(node, &readers).await?,
         |messages| {
-            format!("the new user may not receive all of `{filter}`, and misses up to {messages}")
+            format!("the new user may not receive all of {filter}, and misses up to {messages}")
         },
     ))
 }

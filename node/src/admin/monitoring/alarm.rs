@@ -10,7 +10,7 @@ use quorate_model::tenant::plain;
 use crate::admin::finder::entity_kind;
 use crate::admin::objects::publishers::with_name;
 use crate::admin::scope::owner_name;
-use crate::terminal::{shell_word, with_tenant_flag};
+use crate::terminal::{escape_backquotes, shell_word, with_tenant_flag};
 
 /// The alarm concerns the whole cluster until a node is set.
 pub(super) fn alarm(
@@ -152,6 +152,7 @@ pub(super) fn backlog_alarm(raised: &LogAlarm, tenants: &Tenants) -> Option<Alar
     if let Some(user) = &backlog.user {
         holder = format!("{holder} of user {:?}", plain(user.as_str()));
     }
+    holder = escape_backquotes(&holder);
     let mut remedy = format!(
         "{advice}, or raise `sessions.max_log_bytes` if the disks have room. \
          `quorate session list --by-backlog` shows all backlogs."

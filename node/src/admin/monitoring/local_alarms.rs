@@ -9,6 +9,7 @@ use quorate_model::cluster::clock::millis_between;
 use quorate_wiring::ClusterHandle;
 
 use super::alarm::alarm;
+use crate::terminal::escape_backquotes;
 
 pub(super) const STREAM_SCANNED: &str = "stream_scanned";
 
@@ -71,6 +72,7 @@ pub(super) fn scans(broker: &BrokerAdmin) -> Vec<Alarm> {
         if let Some(user) = &scanner.user {
             reader = format!("{reader} of user {user:?}");
         }
+        let reader = escape_backquotes(&reader);
         let mut raised = alarm(
             STREAM_SCANNED,
             Warning,

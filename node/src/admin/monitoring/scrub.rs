@@ -24,6 +24,7 @@ use crate::admin::caller::Caller;
 use crate::admin::discard::{self, Loss};
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::members::Query;
+use crate::terminal::escape_backquotes;
 
 const MESSAGES_LOST: &str = "messages_lost";
 
@@ -220,7 +221,7 @@ fn describe_holder(view: &ClusterView, key: &str, lost: &LostByHolder) -> String
     let count = lost.count;
     let Some(id) = ObjectId::from_key(key) else {
         let filter: String = key.chars().take(MAX_FILTER_CHARS).collect();
-        return format!("{count} for the subscribers of {filter:?}");
+        return escape_backquotes(&format!("{count} for the subscribers of {filter:?}"));
     };
     let object = match view.catalog().get(id) {
         Some(object) => object,

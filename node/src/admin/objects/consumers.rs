@@ -22,6 +22,7 @@ use crate::admin::discard::Loss;
 use crate::admin::local_node::LocalNode;
 use crate::admin::members::Query;
 use crate::admin::messaging::stored_rights::StoredRights;
+use crate::terminal::escape_backquotes;
 
 /// A consumer that may be unable to take a queue's new topics. The names are plain.
 #[derive(Serialize, Deserialize)]
@@ -43,18 +44,23 @@ impl UnfitConsumer {
     }
 
     fn describe(&self, queue: &str) -> String {
+        let quote = |name: &str| escape_backquotes(&format!("{name:?}"));
         match self {
             Self::NarrowFilter { client, filter } => format!(
-                "{filter:?} does not cover the new topics, so consumers such as {client:?} are \
-                 disconnected and refused until they subscribe to `{queue}/#`"
+                "{} does not cover the new topics, so consumers such as {} are \
+                 disconnected and refused until they subscribe to `{queue}/#`",
+                quote(filter),
+                quote(client)
             ),
             Self::Denied { client } => format!(
-                "consumers such as {client:?} may not subscribe to all of the new topics, so they \
-                 are disconnected and refused until their ACL rules allow that"
+                "consumers such as {} may not subscribe to all of the new topics, so they \
+                 are disconnected and refused until their ACL rules allow that",
+                quote(client)
             ),
             Self::UnknownRights { client } => format!(
-                "offline consumers such as {client:?} get no more jobs unless their tokens or \
-                 addresses give them a right to the new topics, which cannot be checked"
+                "offline consumers such as {} get no more jobs unless their tokens or \
+                 addresses give them a right to the new topics, which cannot be checked",
+                quote(client)
             ),
         }
     }

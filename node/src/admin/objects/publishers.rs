@@ -11,7 +11,7 @@ use quorate_model::ids::TenantId;
 use quorate_model::object::{Holding, Object, ObjectName, ObjectStatus, ObjectUsage, Publisher};
 use quorate_model::tenant;
 
-use crate::terminal::shell_word;
+use crate::terminal::{escape_backquotes, shell_word};
 
 const NAME_TOO_LONG: &str = "Its name is too long to be shown in a command.";
 
@@ -101,7 +101,7 @@ fn share(holding: &Holding, remedy: Option<String>, naming: Naming<'_>) -> Publi
         client_id: holding.publisher.client_id.as_ref().map(show),
     };
     PublisherShare {
-        description: shown.to_string().replace('`', "\\u{60}"),
+        description: escape_backquotes(&shown.to_string()),
         user: shown.principal,
         client: shown.client_id,
         percent: holding.percent,

@@ -12,6 +12,7 @@ use quorate_model::ids::{TenantId, Timestamp};
 
 use super::catalog::{CHECK_SUBSCRIBE_RULES, finding, messages};
 use super::records::{NodeRecords, Stage};
+use crate::terminal::escape_backquotes;
 
 const RECENT_MS: u64 = 5 * 60_000;
 const FLAPPING_DISCONNECTS: usize = 3;
@@ -523,9 +524,10 @@ fn banned(ban: &BanInfo) -> Finding {
     let action = "Find the ban with `quorate ban list`, and lift it with `quorate ban remove`.";
     let mut banned = finding("banned", Critical, "The client is banned", action);
     let until = ban.until.as_deref().unwrap_or("the ban is lifted");
+    let subject = escape_backquotes(&ban.subject);
     banned
         .examples
-        .push(detail(format!("as {}, until {until}", ban.subject)));
+        .push(detail(format!("as {subject}, until {until}")));
     if !ban.reason.is_empty() {
         banned.examples.push(detail(ban.reason.clone()));
     }

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::catalog;
 use crate::admin::access::local_policy;
 use crate::admin::local_node::LocalNode;
+use crate::terminal::escape_backquotes;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::admin) struct NodeRecords {
@@ -149,7 +150,7 @@ fn with_incident(node: &LocalNode, mut finding: Finding, incident: Incident) -> 
     for (topic, detail) in incident.examples.into_iter().rev() {
         finding.examples.push(FindingExample {
             topic: example_text(&topic),
-            detail: example_text(&detail),
+            detail: example_text(&detail).as_deref().map(escape_backquotes),
         });
     }
     finding
