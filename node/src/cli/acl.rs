@@ -11,7 +11,7 @@ use super::access::{ImportArgs, count, note_held_back, note_unconfirmed};
 use super::page::PageArgs;
 use super::progress::{APPLYING, with_spinner};
 use super::prompt::confirm;
-use crate::terminal::{Failure, Output, Table, one_line};
+use crate::terminal::{Failure, Output, Table, display_name, one_line};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AclCommand {
@@ -433,7 +433,17 @@ async fn check(admin: &AdminClient, args: CheckArgs, output: &Output) -> Result<
 }
 
 fn describe(rule: &RuleInfo) -> String {
-    format!("rule {} ({rule})", rule.id)
+    format!("rule {} ({})", rule.id, with_display_names(rule))
+}
+
+fn with_display_names(rule: &RuleInfo) -> RuleInfo {
+    RuleInfo {
+        topic: rule.topic.as_deref().map(display_name),
+        user: rule.user.as_deref().map(display_name),
+        client: rule.client.as_deref().map(display_name),
+        group: rule.group.as_deref().map(display_name),
+        ..rule.clone()
+    }
 }
 
 fn note_first_rule(is_first: bool, output: &Output) {
@@ -448,7 +458,9 @@ fn table(rules: &[RuleInfo]) -> Table<'_, RuleInfo> {
         .right("PRIORITY", |rule| rule.priority)
         .left("PERMISSION", |rule| rule.permission.as_str())
         .left("ACTION", |rule| rule.action.as_str())
-        .left("TOPIC", RuleInfo::describe_topic)
-        .left("CONDITIONS", RuleInfo::describe_conditions)
+        .left("TOPIC", |rule| with_display_names(rule).describe_topic())
+        .left("CONDITIONS", |rule| {
+            with_display_names(rule).describe_conditions()
+        })
         .left("SOURCE", |rule| rule.source.as_str())
 }

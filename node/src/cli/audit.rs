@@ -5,7 +5,7 @@ use quorate_admin::AdminClient;
 use quorate_admin::api::AuditEntryInfo;
 
 use super::page::PageArgs;
-use crate::terminal::{Cell, Failure, Output, Table};
+use crate::terminal::{Cell, Failure, Output, Table, display_name};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AuditCommand {
@@ -32,5 +32,5 @@ fn table(entries: &[AuditEntryInfo]) -> Table<'_, AuditEntryInfo> {
         .left("ADDRESS", |entry| Cell::optional(entry.address.as_deref()))
         .left("NODE", |entry| &entry.node)
         .left("ACTION", |entry| &entry.action)
-        .left("TARGET", |entry| &entry.target)
+        .left("TARGET", |entry| display_name(&entry.target))
 }
