@@ -9,6 +9,7 @@ use quorate_broker::{Incident, IncidentKind, RequestFailure};
 use quorate_model::access::{Method, Policy, Principal};
 use quorate_model::ids::{TenantId, Timestamp};
 use quorate_model::session::client_id::ClientId;
+use quorate_model::session::event::DisconnectCause;
 use quorate_model::tenant;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -86,7 +87,8 @@ pub(in crate::admin) async fn local_records(
             .insert(node_name(destination), failure);
     }
     let mut add = |stage: Stage, finding: Finding, incident: Incident| {
-        let finding = with_incident(node, finding, incident);
+        let mut finding = with_incident(node, finding, incident);
+        escape_details(&mut finding);
         records.failures.push((stage, finding));
     };
     let refusals = &broker.metrics().refusals;
@@ -113,7 +115,17 @@ pub(in crate::admin) async fn local_records(
             ) => Stage::Subscription,
             _ => Stage::Session,
         };
-        add(stage, catalog::incident(kind), incident);
+        let mut finding = with_incident(node, catalog::incident(kind), incident);
+        // The broker explains these with backquotes of its own, and with only validated names.
+        let is_explained = stage == Stage::Subscription
+            || matches!(
+                kind,
+                IncidentKind::Disconnect(DisconnectCause::ObjectChanged)
+            );
+        if !is_explained {
+            escape_details(&mut finding);
+        }
+        records.failures.push((stage, finding));
     }
     records.conditions = examination
         .obstacles
@@ -150,10 +162,17 @@ fn with_incident(node: &LocalNode, mut finding: Finding, incident: Incident) -> 
     for (topic, detail) in incident.examples.into_iter().rev() {
         finding.examples.push(FindingExample {
             topic: example_text(&topic),
-            detail: example_text(&detail).as_deref().map(escape_backquotes),
+            detail: example_text(&detail),
         });
     }
     finding
+}
+
+/// A detail may quote what the client has sent, such as its user name.
+fn escape_details(finding: &mut Finding) {
+    for example in &mut finding.examples {
+        example.detail = example.detail.as_deref().map(escape_backquotes);
+    }
 }
 
 /// The prefix is not always first: in the filter of a shared subscription, it follows the group.
