@@ -14,6 +14,8 @@ const GROUP = hostile('group');
 const TOPIC = `${hostile('topic')}/<script>alert(2)</script>`;
 const PAYLOAD = `${hostile('payload')}<iframe src=//example.invalid>`;
 const REASON = hostile('reason');
+// Its backquotes must stay text, and not mark a suggested command.
+const RESPONSE = `${REASON} \`reboot\``;
 const PROPERTY = hostile('property');
 
 const target = webhook();
@@ -124,7 +126,7 @@ test('pages about sinks, sources and rules', async (tab) => {
   const sql = `SELECT payload, '<img src=x onerror=alert(1)>' AS markup FROM "+/+/+"`;
   const options = { username: USER };
   const publish = () => cluster.post('publish', { topic: TOPIC, payload: PAYLOAD, qos: 1 });
-  const hook = target.endpoint('hostile', { status: 400, text: REASON });
+  const hook = target.endpoint('hostile', { status: 400, text: RESPONSE });
   await cluster.post('sinks?no_test=true', { name: 'out', url: hook.url, sql, options });
   await cluster.post('sources?no_test=true', {
     name: 'in',
@@ -141,9 +143,9 @@ test('pages about sinks, sources and rules', async (tab) => {
   await tab.visit('Sinks');
   await tab.follow('out');
   await showsAsText(tab, [sql, USER, TOPIC, PAYLOAD]);
-  await showsAsText(tab, [REASON], tab.region('Activity'));
+  await showsAsText(tab, [RESPONSE], tab.region('Activity'));
   await tab.main.getByRole('radio', { name: 'Dead letters' }).check();
-  await showsAsText(tab, [TOPIC, PAYLOAD, REASON], tab.rows('Dead letters'));
+  await showsAsText(tab, [TOPIC, PAYLOAD, RESPONSE], tab.rows('Dead letters'));
   await dialogShowsAsText(tab, tab.button('Edit'), [sql]);
 
   await tab.link('Test rule').click();

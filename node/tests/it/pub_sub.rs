@@ -87,8 +87,14 @@ fn retained_topic_that_exceeds_a_url_does_not_stop_paging() {
         page("--limit 1")["next"].as_str().unwrap()
     ));
     assert_eq!(second["messages"][0]["topic"], long);
-    let output = node.cli(&format!("retained show {long}"));
+    let output = node.cli(&format!("retained list {long}"));
     assert_refused(&output, EXIT_USAGE, &["too long"], "wildcard");
+
+    let output = node.cli(&format!("retained show {long} --json"));
+    let shown: Value = serde_json::from_str(output.expect_success()).unwrap();
+    assert_eq!(shown["topic"], long);
+    let output = node.cli(&format!("retained show {long}x"));
+    assert_contains(&output.stderr, "no retained message");
 }
 
 #[test]

@@ -1522,3 +1522,18 @@ async fn turn_without_a_delivery_does_not_put_off_the_verdict() {
     .await;
     assert_eq!(rig.shard().dead_letters.len(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn refusal_counts_although_another_publisher_ends_the_turn() {
+    let rig = Rig::new(Setup {
+        batch_size: 20,
+        ..FOREACH
+    });
+    // The first chunk has only this message's outputs.
+    rig.shard().append(0, array(20));
+    rig.shard().append(1, array(400));
+    rig.target.lock().next_faults.push_back(Fault::Full);
+    rig.run(rig.drain_within(20)).await;
+    assert_eq!(rig.status.lock().failures, 1);
+    assert_eq!(rig.target.lock().outputs, 420);
+}

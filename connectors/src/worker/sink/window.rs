@@ -639,3 +639,31 @@ impl Window {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn message_that_knows_of_bad_outputs_is_not_parked() {
+        let can_park = |unaccepted: Option<Box<Unaccepted>>| {
+            let mut window = Window::default();
+            window.push(Loaded {
+                offset: Offset::default(),
+                time: Timestamp::default(),
+                topic: Box::default(),
+                body: Box::default(),
+                lane: 1,
+                sender: 1,
+                edition: EditionId::default(),
+                held_as: HeldAs::AfterCursor,
+                accepted: Vec::new(),
+                unaccepted,
+                clock: None,
+            });
+            window.can_park(1, &[])
+        };
+        assert!(can_park(None));
+        assert!(!can_park(Some(Box::default())));
+    }
+}
