@@ -21,7 +21,7 @@ use super::births::Births;
 use super::effort::Effort;
 use super::outcomes::publisher;
 use super::reader::SinkReader;
-use super::scheduler::Response;
+use super::scheduler::{Refusal, Response};
 use super::window::{LaneKey, Loaded, Unaccepted};
 use crate::contract::{Delivery, Fault, Outcome, SendError, Sink};
 use crate::kinds::passes_clears;
@@ -275,6 +275,8 @@ struct Attempt<'m> {
     sent: usize,
     /// The lanes for which the target has had no room. They send nothing more.
     refused: BTreeSet<LaneKey>,
+    /// Why the latest of them was refused, unless that has become the attempt's error.
+    refusal: Option<SendError>,
 }
 
 impl<'m> Attempt<'m> {
@@ -294,7 +296,6 @@ impl<'m> Attempt<'m> {
             max_outputs = 1;
         }
         let mut rejected_chunks = 0;
-        let mut refusal = None;
         let mut elapsed = Duration::ZERO;
         let mut may_end_turn = false;
         loop {
@@ -318,7 +319,7 @@ impl<'m> Attempt<'m> {
             }
             let chunk = self.next_chunk(limits).await;
             if chunk.is_empty() {
-                return refusal;
+                return self.refusal.take();
             }
             if fans_out {
                 let sizes = chunk
@@ -344,7 +345,7 @@ impl<'m> Attempt<'m> {
                     }
                 }
                 self.settle(chunk);
-                refusal = Some(error);
+                self.refusal = Some(error);
                 continue;
             }
             // The scheduler finds the bad message, and this the bad outputs, so the others get through.
@@ -514,6 +515,7 @@ pub(super) async fn send(
         queues: Vec::new(),
         sent: 0,
         refused: BTreeSet::new(),
+        refusal: None,
     };
     let error = attempt.run(sink, limit, outputs_per_turn).await;
     let tallies = std::mem::take(&mut attempt.tallies);
@@ -525,8 +527,11 @@ pub(super) async fn send(
             rests.insert(loaded.lane, until);
         }
     }
+    let lanes = std::mem::take(&mut attempt.refused);
+    let refusal = attempt.refusal.take();
     let response = Response {
         rests,
+        refusal: refusal.map(|error| Refusal { lanes, error }),
         outcomes: tallies.iter().map(Tally::outcome).collect(),
         error,
         has_progressed: tallies.iter().any(|tally| tally.has_progressed),
@@ -534,7 +539,8 @@ pub(super) async fn send(
     };
     drop(attempt);
     for (loaded, tally) in messages.iter_mut().zip(tallies) {
-        tally.suspend(loaded, response.error.is_some());
+        let has_failed = response.error.is_some() || response.has_refused(loaded.lane);
+        tally.suspend(loaded, has_failed);
     }
     response
 }

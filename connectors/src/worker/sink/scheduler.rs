@@ -65,12 +65,20 @@ pub(super) struct Response {
     /// the attempt has used up its turn.
     pub(super) outcomes: Vec<Option<Outcome>>,
     pub(super) error: Option<SendError>,
+    /// Matters only without an `error`, when other lanes have used up the turn.
+    pub(super) refusal: Option<Refusal>,
     /// The target has accepted an output for the first time, even if its message is not delivered.
     pub(super) has_progressed: bool,
     /// How many more outputs were sent than the request has messages.
     pub(super) extra_outputs: usize,
     /// Until when the lanes rest that are paced, or whose messages have wasted much work.
     pub(super) rests: BTreeMap<LaneKey, Instant>,
+}
+
+/// The lanes of a request for which the target has had no room.
+pub(super) struct Refusal {
+    pub(super) lanes: BTreeSet<LaneKey>,
+    pub(super) error: SendError,
 }
 
 pub(super) enum Next {
@@ -178,6 +186,11 @@ impl Request {
 impl Response {
     pub(super) fn has_delivered(&self) -> bool {
         self.has_progressed || self.outcomes.contains(&Some(Outcome::Delivered))
+    }
+
+    pub(super) fn has_refused(&self, lane: LaneKey) -> bool {
+        let refusal = self.refusal.as_ref();
+        refusal.is_some_and(|refusal| refusal.lanes.contains(&lane))
     }
 
     /// The target's first objection to a single message.
@@ -538,11 +551,20 @@ impl Scheduler {
             self.review_rejections(attempt, &request, &mut response, now);
         }
         let Some(error) = response.error else {
-            self.end_turn(request, response.outcomes, &response.rests);
+            let refusal = response.refusal;
+            let refused = self.end_turn(
+                request,
+                response.outcomes,
+                &response.rests,
+                refusal.as_ref(),
+            );
             if !removed.is_empty() {
                 self.window.remove(&removed);
             }
-            return None;
+            if refused.messages.is_empty() {
+                return None;
+            }
+            return self.on_failure(attempt, refused, refusal?.error, &removed, random, now);
         };
         request.messages = self.settle_all(request.messages, response.outcomes, &response.rests);
         if request.messages.is_empty() {
@@ -646,13 +668,15 @@ impl Scheduler {
         self.health.count_rejection(message.lane);
     }
 
-    /// Ends an attempt that has not failed. The messages without an outcome return to their lanes.
+    /// Ends an attempt that has not failed. The messages without an outcome return to their lanes,
+    /// except for those of refused lanes. These make up the result, which may be empty.
     fn end_turn(
         &mut self,
         request: Request,
         outcomes: Vec<Option<Outcome>>,
         rests: &BTreeMap<LaneKey, Instant>,
-    ) {
+        refusal: Option<&Refusal>,
+    ) -> Request {
         let (messages, history) = (request.messages, request.history);
         // A retry can spend its turn on outputs that it has found to be bad before.
         let keeps_history = messages.len() == 1 && history.failures > 0;
@@ -664,7 +688,11 @@ impl Scheduler {
                 }
             }
         }
-        let left = self.settle_all(messages, outcomes, rests);
+        let mut left = self.settle_all(messages, outcomes, rests);
+        let mut refused = Vec::new();
+        if let Some(refusal) = refusal {
+            refused.extend(left.extract_if(.., |message| refusal.lanes.contains(&message.lane)));
+        }
         let mut lanes = Vec::new();
         for lane in left.chunk_by(|one, next| one.lane == next.lane) {
             let offset = lane[0].offset;
@@ -685,6 +713,7 @@ impl Scheduler {
                 None => self.window.release_unserved(lane),
             }
         }
+        Request::new(refused, history)
     }
 
     /// Returns the messages without an outcome, and releases the lanes that have none of those.

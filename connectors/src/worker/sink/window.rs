@@ -516,8 +516,8 @@ impl Window {
         let is_heavy = bytes > self.capacity / MAX_DEFERRED_LANES;
         let can_defer = self.is_deferred(key) || self.deferred.len() < MAX_DEFERRED_LANES;
         let mut messages = claimed.iter().chain(&lane.waiting);
-        // Reading a message again would forget which of its outputs the target has accepted.
-        let can_reload = |message: &Loaded| message.holds_cursor() && message.accepted.is_empty();
+        // Reading a message again would forget which of its outputs are settled.
+        let can_reload = |message: &Loaded| message.holds_cursor() && !message.is_partly_sent();
         is_heavy && can_defer && !self.is_ahead(key) && messages.all(can_reload)
     }
 
