@@ -37,7 +37,7 @@ export function retainedPage(signal) {
         column('QoS', (message) => message.qos),
         bytesColumn('Size', (message) => message.payload.size),
         actionsColumn((message) => [
-          button('View', () => showMessage(message.topic), { kind: 'quiet' }),
+          button('View', () => showMessage(message), { kind: 'quiet' }),
           removeButton('Delete', () => deleteMessage(message)),
         ]),
       ],
@@ -45,11 +45,11 @@ export function retainedPage(signal) {
   };
 }
 
-/** @param {string} topic */
-function showMessage(topic) {
+/** @param {Api.RetainedMessage} message */
+function showMessage({ topic, short_topic }) {
   const content = h('div.stack', muted('Loading…'));
   openDialog('Retained message', () => content, { wide: true });
-  api.get('retained/message', { topic }).then(
+  api.get('retained/message', short_topic ? { short_topic } : { topic }).then(
     (message) => content.replaceChildren(messageFacts(message), payloadViewer(message.payload)),
     (error) => content.replaceChildren(errorNotice(error)),
   );

@@ -58,7 +58,10 @@ pub(super) async fn run(
             Ok(())
         }
         RetainedCommand::Show { topic, json } => {
-            let message = client.show_retained(&topic).await?;
+            let message = match abbreviate(&topic) {
+                Some(short_topic) => client.show_retained_by_short_topic(&short_topic).await?,
+                None => client.show_retained(&topic).await?,
+            };
             output.details(json, &message, &details(&message))?;
             if json {
                 return Ok(());

@@ -31,7 +31,7 @@ pub struct RetainedPage {
 pub struct RetainedMessage {
     /// Topic name.
     pub topic: String,
-    /// Stands for the topic in a request to delete it; null unless the topic exceeds 1024 bytes.
+    /// Stands for the topic in a GET or DELETE request; null unless the topic exceeds 1024 bytes.
     pub short_topic: Option<String>,
     /// QoS with which it was published.
     pub qos: u8,

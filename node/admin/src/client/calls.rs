@@ -665,6 +665,17 @@ impl AdminClient {
         self.get(&path).await
     }
 
+    pub async fn show_retained_by_short_topic(
+        &self,
+        short_topic: &str,
+    ) -> Result<RetainedMessage, ClientError> {
+        let path = format!(
+            "/api/v1/retained/message?short_topic={}",
+            escape(short_topic)
+        );
+        self.get(&path).await
+    }
+
     /// Deletes matching messages up to a time and count limit. Repeat while some are `remaining`.
     pub async fn delete_retained(&self, filter: &str) -> Result<RetainedDeleted, ClientError> {
         let path = format!("/api/v1/retained?filter={}", escape(filter));

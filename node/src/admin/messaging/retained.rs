@@ -106,7 +106,9 @@ fn page_start(tenant: TenantId, from: &str) -> String {
 #[into_params(parameter_in = Query)]
 struct TopicQuery {
     /// Topic name, without wildcards
-    topic: String,
+    topic: Option<String>,
+    /// Instead of `topic`, the `short_topic` of a message whose topic may not fit a URL
+    short_topic: Option<String>,
 }
 
 /// Get the retained message of a topic, with its whole payload and its properties.
@@ -124,21 +126,29 @@ async fn show_retained(
     scope: Scope,
     QueryParams(query): QueryParams<TopicQuery>,
 ) -> Result<Json<RetainedMessage>, Problem> {
-    let topic = TopicName::in_tenant(scope.tenant, &query.topic).map_err(Problem::usage)?;
+    let name = match (query.topic, query.short_topic) {
+        (Some(topic), None) => topic,
+        (None, Some(short_topic)) => {
+            check_plain(&short_topic)?;
+            let topic = expand_topic(&node, scope.tenant, &short_topic).await?;
+            topic.ok_or_else(|| not_retained(&short_topic))?
+        }
+        _ => return Err(Problem::usage("give either `topic` or `short_topic`")),
+    };
+    let topic = TopicName::in_tenant(scope.tenant, &name).map_err(Problem::usage)?;
     let list = node.view(ClusterView::retained_list)?;
-    let retained = list.get(&topic).ok_or_else(|| {
-        Problem::new(
-            Code::NotFound,
-            escape_backquotes(&format!("no retained message on {:?}", topic.plain())),
-        )
-        .with_hint("run `quorate retained list` to see the topics")
-    })?;
+    let retained = list.get(&topic).ok_or_else(|| not_retained(&name))?;
     let message = RetainedMessage {
         properties: properties(&retained.message.properties),
         ..message_info(&topic, retained, usize::MAX, node.cluster.clock_offset())
     };
     let message = decode(&node, TypesOf::Tenant(scope.tenant), message).await?;
     Ok(Json(message))
+}
+
+fn not_retained(topic: &str) -> Problem {
+    let error = escape_backquotes(&format!("no retained message on {topic:?}"));
+    Problem::new(Code::NotFound, error).with_hint("run `quorate retained list` to see the topics")
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
