@@ -1,7 +1,7 @@
 /** The waiting messages and dead letters of a queue or sink, and the dead letters of a source. */
 
 import { present } from './assert.js';
-import { mono, muted, prose, relativeTime } from './components.js';
+import { failureReason, mono, muted, prose, relativeTime } from './components.js';
 import { confirmDialog, formDialog } from './dialog.js';
 import { h } from './dom.js';
 import { button, removeButton, segmented } from './form.js';
@@ -48,7 +48,7 @@ const DOWNLOAD_TIMEOUT_MS = 60_000;
  * @returns {MessageColumn}
  */
 export function reasonColumn(title) {
-  return column(title, ({ reason }) => (reason ? prose(reason) : muted(NONE)), 'wrap');
+  return column(title, ({ reason }) => (reason ? failureReason(reason) : muted(NONE)), 'wrap');
 }
 
 /**

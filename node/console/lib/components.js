@@ -29,6 +29,7 @@ import { isConfined } from './session.js';
 const NEARLY_FULL_PERCENT = 80;
 /** Enough for the commands about a publisher whose names are escaped throughout. */
 const MAX_COMMANDS_LENGTH = 20_000;
+const MAX_REASON_LENGTH = 2000;
 
 /**
  * Shows text that a client or an operator chose: on one line, isolated and bounded.
@@ -85,6 +86,16 @@ export function prose(text) {
     { dir: 'ltr' },
     parts.map((part, index) => (index % 2 ? h('code', part) : part)),
   );
+}
+
+/**
+ * Shows why a message or a connector has failed. That can quote a payload or a server's response,
+ * so its backquotes mark no command.
+ *
+ * @param {string} text
+ */
+export function failureReason(text) {
+  return h('bdi', { dir: 'ltr' }, printable(text, MAX_REASON_LENGTH));
 }
 
 /** @param {...Child} content */

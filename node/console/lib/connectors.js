@@ -6,6 +6,7 @@ import {
   card,
   codeBlock,
   facts,
+  failureReason,
   inline,
   mono,
   muted,
@@ -118,7 +119,8 @@ function activityCard(object, counters) {
 function lastError(worker) {
   if (!worker) return muted('Unknown');
   if (!worker.last_error) return muted('None');
-  return [h('p.last-error', prose(worker.last_error)), muted(relativeTime(worker.last_error_at))];
+  const error = h('p.last-error', failureReason(worker.last_error));
+  return [error, muted(relativeTime(worker.last_error_at))];
 }
 
 /** @param {Api.ObjectInfo} object */

@@ -5,10 +5,10 @@ import {
   badge,
   clientLink,
   facts,
+  failureReason,
   inline,
   mono,
   muted,
-  prose,
   relativeTime,
   tenantLink,
   untrusted,
@@ -67,7 +67,7 @@ function storageFacts(message) {
     ['Stored', absoluteTime(time)],
     due && ['Due', absoluteTime(due)],
     attempts && ['Failed attempts', attempts],
-    reason && ['Last failure', prose(reason)],
+    reason && ['Last failure', failureReason(reason)],
   ];
 }
 

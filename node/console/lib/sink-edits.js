@@ -6,6 +6,7 @@ import {
   codeBlock,
   errorNotice,
   facts,
+  failureReason,
   inline,
   mono,
   muted,
@@ -36,7 +37,8 @@ const PREVIEW_TABLE = {
 /** @param {Api.RuleTestResult} result */
 function outcome({ outcome, output, reason }) {
   if (outcome === 'output') return codeBlock(output ?? '');
-  return muted(outcome === 'dead_letter' ? 'Dead letter: ' : 'Skipped: ', prose(reason ?? ''));
+  const label = outcome === 'dead_letter' ? 'Dead letter: ' : 'Skipped: ';
+  return muted(label, failureReason(reason ?? ''));
 }
 
 /** @param {() => Promise<Api.EditPreview>} load Previews the values that the form has then. */

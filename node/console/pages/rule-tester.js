@@ -1,4 +1,4 @@
-import { card, codeBlock, emptyState, notice, prose } from '../lib/components.js';
+import { card, codeBlock, emptyState, failureReason, notice, prose } from '../lib/components.js';
 import { h, patch } from '../lib/dom.js';
 import { ENCODING_OPTIONS, QOS_OPTIONS, field, fieldRow, form, submitButton } from '../lib/form.js';
 import { indentJson } from '../lib/payload.js';
@@ -95,5 +95,5 @@ function noResult() {
 function describe({ outcome, output, reason }) {
   const [tone, title] = OUTCOMES[outcome];
   const outputs = output?.split('\n').map(indentJson).join('\n');
-  return [notice(tone, title, reason && prose(reason)), outputs && codeBlock(outputs)];
+  return [notice(tone, title, reason && failureReason(reason)), outputs && codeBlock(outputs)];
 }
