@@ -49,7 +49,7 @@ enum Job {
 }
 
 enum Event {
-    Responded(AttemptId, Request, Response),
+    Responded(AttemptId, Request, Box<Response>),
     Finished(Job, Result<Output, Unavailable>),
 }
 
@@ -254,7 +254,7 @@ impl<'a> Driver<'a> {
             self.events.push(Box::pin(async move {
                 let messages = &mut request.messages;
                 let response = attempt::send(sink, evaluator, messages, limit, outputs).await;
-                Event::Responded(id, request, response)
+                Event::Responded(id, request, Box::new(response))
             }));
         }
     }
@@ -429,7 +429,7 @@ impl<'a> Driver<'a> {
 
     async fn handle(&mut self, event: Event) {
         match event {
-            Event::Responded(id, request, response) => self.on_response(id, request, response),
+            Event::Responded(id, request, response) => self.on_response(id, request, *response),
             Event::Finished(job, result) => {
                 self.running.remove(&job);
                 match result {
