@@ -375,6 +375,34 @@ fn sighup_reloads_the_file() {
     wait_for_value("the alarm", false, || alarms().contains("is not in force"));
 }
 
+#[test]
+fn reload_refuses_a_file_that_has_become_empty() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("quorate.toml");
+    fs::write(&file, "").unwrap();
+    let mut node = Node::new(directory.path(), "one");
+    node.config_file = Some(file.clone());
+    node.settings = Vec::new();
+    node.listen_mqtt();
+    node.start_as_member();
+    wait_serving(&node);
+    node.cli("config reload").expect_success();
+    fs::write(&file, "mqtt.receive_maximum = 9\n").unwrap();
+    node.cli("config reload").expect_success();
+
+    fs::write(&file, "").unwrap();
+    node.send_sighup();
+    wait_for_text(&["is not in force", "quorate.toml is empty"], || {
+        Ok(node.cli("cluster alarms --json").stdout)
+    });
+    node.cli("config reload --yes").expect_failure(78);
+    assert_eq!(receive_maximum(&node), Some(9));
+
+    fs::write(&file, "# nothing\n").unwrap();
+    node.cli("config reload").expect_success();
+    assert_eq!(receive_maximum(&node), Some(1024));
+}
+
 /// Even `config reload --yes` first gets this question, in order to print it.
 #[test]
 fn reload_that_asks_for_confirmation_raises_no_alarm() {
@@ -390,7 +418,7 @@ fn reload_that_asks_for_confirmation_raises_no_alarm() {
     wait_serving(&node);
     let mut client = connect_v5(address, "device");
 
-    fs::write(&file, "").unwrap();
+    fs::write(&file, "# nothing\n").unwrap();
     let admin = node.admin_client();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let question = Problem::from(runtime.block_on(admin.reload_config()).unwrap_err());

@@ -14,7 +14,7 @@ use crate::support::assertions::{EXIT_CONFIG, EXIT_USAGE, assert_refused};
 use crate::support::cluster::Cluster;
 use crate::support::command::run;
 use crate::support::node::{FAST_TIMING, Node};
-use crate::support::wait::{wait_for_value, wait_until};
+use crate::support::wait::{wait_for_listener, wait_for_value, wait_until};
 
 const APPLIED: &str = "applied the access file";
 const IN_EFFECT: &str = "access file is already in effect";
@@ -115,6 +115,95 @@ fn changes_to_the_file_are_applied() {
     client.expect_disconnect(ReasonCode::NotAuthorized);
     assert_eq!(listed_ids(&node, "user list"), json!(["manual"]));
     assert!(!may_publish(&mut login(address, "manual", "manual"), "a"));
+}
+
+#[test]
+fn files_that_changed_during_a_stop_hold_for_the_first_client() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("access.toml");
+    let declarations = dir.path().join("declarations.toml");
+    let alice = user("alice", "secret");
+    publish(&path, &[alice.clone(), user("bob", "secret")]);
+    publish(&declarations, &["# nothing\n".to_owned()]);
+    // With the default timing, a file takes longer to settle than the node takes to start.
+    let settings = vec![
+        format!("auth.file={}", path.display()),
+        format!("cluster.declarations={}", declarations.display()),
+    ];
+    let mut node = Node::start_serving(dir.path(), "core1", settings);
+    let restart = |node: &mut Node| {
+        node.start();
+        wait_for_listener(node.mqtt_address());
+    };
+
+    node.terminate();
+    publish(&path, &[alice]);
+    restart(&mut node);
+    assert!(!can_log_in(node.mqtt_address(), "bob", "secret"));
+
+    node.terminate();
+    let queue = "[[queue]]\nname = 'jobs'\ntopics = ['jobs']\n";
+    publish(&declarations, &[queue.to_owned()]);
+    restart(&mut node);
+    assert_eq!(cli_json(&node, "queue list")["total"], 1);
+
+    // A refused file does not keep the listeners closed.
+    node.terminate();
+    publish(&path, &[]);
+    restart(&mut node);
+    assert!(can_log_in(node.mqtt_address(), "alice", "secret"));
+}
+
+#[test]
+fn check_refuses_files_that_a_core_would_not_apply() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("file.toml");
+    let check = |key: &str, text: String| {
+        fs::write(&path, text).unwrap();
+        let setting = format!("{key}={}", path.display());
+        run(&["config", "check", "--set", &setting])
+    };
+    for key in ["auth.file", "cluster.declarations"] {
+        let output = check(key, String::new());
+        assert_refused(&output, EXIT_CONFIG, &[key, "the file is empty"], "");
+    }
+
+    let rule = |name: &str, count: usize| {
+        let topics = vec!["a"; count];
+        format!(
+            "[[rule]]\npermission = 'allow'\naction = 'all'\nuser = {name:?}\ntopic = {topics:?}\n"
+        )
+    };
+    check("auth.file", rule("alice", 10_000) + &rule("bob", 1)).expect_success();
+    let output = check("auth.file", rule("alice", 10_000) + &rule("alice", 1));
+    assert_refused(&output, EXIT_CONFIG, &["at most 10000 rules"], "");
+}
+
+#[test]
+fn core_raises_an_alarm_while_another_file_is_in_force() {
+    let dir = tempfile::tempdir().unwrap();
+    let paths = [0, 1].map(|n| dir.path().join(format!("access{n}.toml")));
+    let good = [user("alice", "secret")];
+    let [first, second] = [0, 1].map(|n| {
+        publish(&paths[n], &good);
+        let node = Node::new(dir.path(), &format!("core{n}"));
+        let node = node.with(settings(&paths[n])).started();
+        node.wait_for_log(APPLIED);
+        node
+    });
+    let mut cluster = Cluster::new(vec![first]);
+    cluster.add(second);
+    cluster.cores[1].wait_for_log(IN_EFFECT);
+    let has_alarm = || {
+        let alarms = cluster.cores[0].cli("cluster alarms --json").stdout;
+        alarms.contains("another core has applied a different file")
+    };
+
+    // To the first core, this is the same as a change that was reverted between two of its polls.
+    publish(&paths[1], &[user("oops", "secret")]);
+    wait_for_value("the alarm", true, has_alarm);
+    publish(&paths[1], &good);
+    wait_for_value("the alarm", false, has_alarm);
 }
 
 #[test]

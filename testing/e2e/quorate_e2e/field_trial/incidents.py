@@ -211,7 +211,7 @@ def new_listener(trial):
     with trial.absence(billing):
         billing.port = MQTT_PORT
     for node in trial.nodes:
-        node.config_file.write_text("")
+        node.config_file.write_text("# nothing\n")
         node.cli("config", "reload", "--yes")
 
 
