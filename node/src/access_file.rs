@@ -1,11 +1,15 @@
 //! The access file (`auth.file`), which declares users and ACL rules.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use quorate_admin::api::Problem;
 use quorate_auth::import;
 use quorate_conf::Config;
+use quorate_model::access::NameMatcher;
+use quorate_model::access::command::AccessRejection;
 use quorate_model::ids::ClusterId;
+use quorate_model::limits::{MAX_RULES, MAX_RULES_PER_SCOPE, MAX_USERS};
 
 use crate::admin::{LocalNode, apply_access_file, check_rule};
 use crate::data_dir::APPLIED_ACCESS_FILE;
@@ -13,10 +17,11 @@ use crate::watched_file::{self, Occasion, WatchedFile};
 
 pub(crate) struct AccessFile(import::AccessFile);
 
-/// Validates the file, and also refuses a rule that never matches. A core accepts one with an
-/// alarm, because it must start with any file that release 0.3 accepted.
+/// Validates the file, and also refuses one that is empty, exceeds a limit or has a rule that never
+/// matches. A core starts with those and raises an alarm, because it must start with any file that
+/// release 0.3 accepted.
 pub(crate) fn check_strictly(config: &Config) -> Result<(), Problem> {
-    let file = watched_file::check::<AccessFile>(config)?;
+    let file = watched_file::check_strictly::<AccessFile>(config)?;
     let Some((AccessFile(file), path)) = file.zip(AccessFile::path(config)) else {
         return Ok(());
     };
@@ -25,6 +30,30 @@ pub(crate) fn check_strictly(config: &Config) -> Result<(), Problem> {
             hint: problem.hint,
             ..watched_file::invalid::<AccessFile>(path, problem.error)
         })?;
+    }
+    check_counts(&file).map_err(|rejection| watched_file::invalid::<AccessFile>(path, rejection))
+}
+
+/// Applies the cluster's limits to the file alone. Users and rules that commands have added count
+/// towards them too, but only a running cluster knows those.
+fn check_counts(file: &import::AccessFile) -> Result<(), AccessRejection> {
+    if file.users.len() > MAX_USERS {
+        return Err(AccessRejection::TooManyUsers);
+    }
+    if file.rules.len() > MAX_RULES {
+        return Err(AccessRejection::TooManyRules);
+    }
+    let mut counts = BTreeMap::<_, usize>::new();
+    for (_, rule) in &file.rules {
+        let scope = match (&rule.user, &rule.client) {
+            (NameMatcher::Exact(user), _) => (Some(user), None),
+            (_, NameMatcher::Exact(client)) => (None, Some(client)),
+            _ => (None, None),
+        };
+        *counts.entry(scope).or_default() += 1;
+    }
+    if counts.values().any(|count| *count > MAX_RULES_PER_SCOPE) {
+        return Err(AccessRejection::TooManyRulesInScope);
     }
     Ok(())
 }
@@ -44,19 +73,24 @@ impl WatchedFile for AccessFile {
         import::access_file(text).map(Self).map_err(Problem::usage)
     }
 
+    fn digest_in_force(node: &LocalNode) -> Option<[u8; 32]> {
+        let mut digest = None;
+        node.cluster
+            .view(|view| digest = view.policy().settings().file_digest);
+        digest
+    }
+
     async fn apply(
         self,
         node: &LocalNode,
         cluster: ClusterId,
         occasion: Occasion,
     ) -> Result<(), Problem> {
-        // An outdated file would bring back removed users, and shut out the newer ones.
-        let may_replace = occasion == Occasion::Change;
         let users = self.0.users.len();
         let rules = self.0.rules.len();
-        if apply_access_file(node, cluster, self.0, may_replace).await? {
+        if apply_access_file(node, cluster, self.0, occasion).await? {
             tracing::info!(users, rules, "applied the access file");
-        } else {
+        } else if occasion != Occasion::Comparison {
             tracing::info!(users, rules, "access file is already in effect");
         }
         Ok(())

@@ -4,7 +4,7 @@
 //! The methods that check or make a change block: they read files and bind sockets.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -221,7 +221,7 @@ impl LiveConfig {
 
     pub(crate) fn preview_reload(&self) -> Result<ReloadPreview, Problem> {
         let invalid = |error: ConfigError| rejection(Code::Configuration, error.problems());
-        let new = quorate_conf::load(&self.sources.lock()).map_err(invalid)?;
+        let new = self.load_again(&self.sources.lock())?;
         let state = self.state.lock();
         let (local, _) = state.local.reloaded(&new).map_err(invalid)?;
         let (effective, _) = local.with_valid_overrides(&state.overrides.values);
@@ -236,7 +236,7 @@ impl LiveConfig {
         let code = Code::Configuration;
         let invalid = |error: ConfigError| rejection(code, error.problems());
         let sources = self.sources.lock();
-        let new = quorate_conf::load(&sources).map_err(invalid)?;
+        let new = self.load_again(&sources)?;
         let mut state = self.state.lock();
         let (local, needs_restart) = state.local.reloaded(&new).map_err(invalid)?;
         let effective = self.overlay(&local, &state.overrides.values, code)?;
@@ -265,6 +265,24 @@ impl LiveConfig {
             overridden,
             warnings,
         })
+    }
+
+    /// Refuses a change by an empty file, which a shell redirection leaves for a while.
+    /// The defaults would replace the listeners with one that is open to everyone.
+    fn load_again(&self, sources: &Sources) -> Result<LoadedConfig, Problem> {
+        let code = Code::Configuration;
+        let empty_file = || sources.file.as_deref().filter(|path| is_empty_file(path));
+        // The file may be truncated or written just as it is read.
+        let empty_before = empty_file();
+        let new = quorate_conf::load(sources).map_err(|error| rejection(code, error.problems()))?;
+        if let Some(path) = empty_before.or_else(empty_file)
+            && !changed_entries(&self.state.lock().local, &new).is_empty()
+        {
+            let reason = format!("{} is empty", path.display());
+            let hint = "to return to the defaults, leave a comment in the file";
+            return Err(unchanged(code, &[reason]).with_hint(hint));
+        }
+        Ok(new)
     }
 
     /// Fails only for a conflict that the node does not have yet.
@@ -361,6 +379,11 @@ impl LiveConfig {
         self.status.lock().failures = failures;
         errors
     }
+}
+
+fn is_empty_file(path: &Path) -> bool {
+    path.metadata()
+        .is_ok_and(|metadata| metadata.is_file() && metadata.len() == 0)
 }
 
 fn disconnects(state: &State, config: &Config) -> Vec<String> {

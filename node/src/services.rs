@@ -16,10 +16,13 @@ use quorate_wiring::{ClusterHandle, evict_clients_when_isolated, run_fencing};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
+use crate::access_file::AccessFile;
 use crate::admin::{self, LocalNode};
+use crate::declarations_file::DeclarationsFile;
 use crate::live_config::LiveConfig;
 use crate::mqtt;
 use crate::process::NodeRuntimes;
+use crate::watched_file;
 
 /// How long shutdown waits for clients to be disconnected after a fatal error of the core or
 /// replicant.
@@ -119,11 +122,18 @@ impl<'a> Services<'a> {
         fencing_tasks.spawn_on(eviction.boxed(), threads);
 
         let (stop_mqtt, mqtt_stopping) = watch::channel(false);
+        let local_node = Arc::clone(node);
+        // Otherwise, a removed user could log in, and a declared queue would miss messages.
+        let has_pending_file = move || {
+            watched_file::is_pending::<AccessFile>(&local_node)
+                || watched_file::is_pending::<DeclarationsFile>(&local_node)
+        };
         let mqtt = mqtt::serve(
             Arc::clone(&self.live_config),
             cluster.clone(),
             peers.clone(),
             node.broker.clone(),
+            has_pending_file,
             wait_for_stop(mqtt_stopping),
         );
         Running {

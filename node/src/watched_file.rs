@@ -2,7 +2,8 @@
 //!
 //! A core applies its file whenever it has changed, also while the core was down, but never because
 //! the cluster's state has. Cores with different files therefore do not fight: the last change wins.
-//! A restart alone applies nothing, because an outdated file would undo later changes.
+//! A restart alone applies nothing, because an outdated file would undo later changes. A core
+//! whose access file has been superseded raises an alarm instead.
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -15,7 +16,7 @@ use quorate_admin::api::{Code, MAX_ACCESS_TEXT_BYTES, Problem, decode_access_tex
 use quorate_conf::Config;
 use quorate_model::ids::ClusterId;
 use ring::digest::{SHA256, digest};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::admin::{LocalNode, blocking};
 
@@ -33,6 +34,8 @@ pub(crate) enum Occasion {
     Change,
     /// The core has brought the file into a cluster of other cores, so it may be of any age.
     Join,
+    /// The file is unchanged, but another may be in force. Nothing is applied.
+    Comparison,
 }
 
 /// The validated content of such a file.
@@ -52,6 +55,12 @@ pub(crate) trait WatchedFile: Sized + Send + 'static {
 
     fn parse(text: &str) -> Result<Self, Problem>;
 
+    /// Identifies the file that the cluster applied last, if its state records that. Only such
+    /// files are applied with [`Occasion::Comparison`].
+    fn digest_in_force(_: &LocalNode) -> Option<[u8; 32]> {
+        None
+    }
+
     /// Must be idempotent, because it is repeated after a failure.
     fn apply(
         self,
@@ -69,6 +78,21 @@ pub(crate) fn check<F: WatchedFile>(config: &Config) -> Result<Option<F>, Proble
     }
 }
 
+/// Like [`check`], but also refuses an empty file, with which a core starts but applies nothing.
+pub(crate) fn check_strictly<F: WatchedFile>(config: &Config) -> Result<Option<F>, Problem> {
+    match configured_path::<F>(config) {
+        Some(path) => parse_nonempty::<F>(path, &read::<F>(path)?).map(Some),
+        None => Ok(None),
+    }
+}
+
+/// Whether this node has a file that it has neither applied nor refused in its present cluster,
+/// and has not found unchanged either.
+pub(crate) fn is_pending<F: WatchedFile>(node: &LocalNode) -> bool {
+    configured_path::<F>(&node.config).is_some()
+        && node.files.examined_in(F::NAME) != cluster_id(node)
+}
+
 /// Polls the file and applies its changes. Returns only if this node reads no such file.
 pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
     let Some(path) = configured_path::<F>(&node.config) else {
@@ -84,6 +108,8 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
     let mut last_cluster = None;
     // What this core saw when it joined, until it has applied a file in that cluster.
     let mut seen_at_join = None;
+    // The digest that was in force when the file was last applied or compared.
+    let mut compared = None;
     loop {
         let cluster = wait_for_cluster(&node).await;
         let seen = (cluster, read_in_background::<F>(path).await);
@@ -92,19 +118,27 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
             seen_at_join = Some(seen.clone());
         }
         if handled.as_ref() == Some(&seen) {
+            let in_force = F::digest_in_force(&node);
+            let is_due = in_force.is_some() && in_force != compared;
+            if is_due && compare::<F>(&node, cluster, path, seen.1).await {
+                compared = in_force;
+            }
             sleep(interval).await;
+            continue;
+        }
+        let fingerprint = fingerprint(cluster, seen.1.as_deref().unwrap_or_default());
+        if applied_before_start.as_ref() == Some(&fingerprint) {
+            tracing::info!("{} has not changed since this core applied it", F::NAME);
+            node.files.set_examined(F::NAME, cluster);
+            applied_before_start = None;
+            handled = Some(seen);
             continue;
         }
         sleep(SETTLE_TIME.min(interval)).await;
         if read_in_background::<F>(path).await != seen.1 {
             continue;
         }
-        let fingerprint = fingerprint(cluster, seen.1.as_deref().unwrap_or_default());
-        if applied_before_start.take().as_ref() == Some(&fingerprint) {
-            tracing::info!("{} has not changed since this core applied it", F::NAME);
-            handled = Some(seen);
-            continue;
-        }
+        applied_before_start = None;
         let occasion = if seen_at_join.as_ref() == Some(&seen) {
             Occasion::Join
         } else {
@@ -112,22 +146,27 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
         };
         match parse_in_background::<F>(path, seen.1.clone()).await {
             Ok(file) => {
+                let had_quorum = node.has_quorum().await;
                 if let Err(error) = file.apply(&node, cluster, occasion).await {
                     tracing::warn!(%error, "cannot apply the {}; will retry", F::NAME);
                     // An outage has its own alarms.
-                    if !matches!(
-                        error.code,
-                        Code::TryAgain | Code::Unavailable | Code::NoQuorum
-                    ) {
+                    if !is_outage(&error) {
                         node.files.set_refused(F::NAME, &error);
+                        node.files.set_examined(F::NAME, cluster);
                     }
                     // A part may have been applied, so a return to the old content is a change.
                     handled = None;
-                    sleep(retry_delay).await;
+                    if had_quorum {
+                        sleep(retry_delay).await;
+                    } else {
+                        // The listeners of a starting node wait only briefly for the next attempt.
+                        let _ = timeout(retry_delay, wait_for_quorum(&node)).await;
+                    }
                     retry_delay = MAX_RETRY_DELAY.min(retry_delay * 2);
                     continue;
                 }
                 node.files.set_applied(F::NAME);
+                compared = F::digest_in_force(&node);
                 seen_at_join = None;
                 if let Err(error) = record.write(cluster, &fingerprint) {
                     tracing::warn!(%error, "the {} will be applied again after a restart", F::NAME);
@@ -138,8 +177,49 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
                 node.files.set_refused(F::NAME, &error);
             }
         }
+        node.files.set_examined(F::NAME, cluster);
         handled = Some(seen);
         retry_delay = MIN_RETRY_DELAY;
+    }
+}
+
+/// Raises an alarm if `content` is not in force, and ends it otherwise. Returns false if an outage
+/// leaves that open.
+async fn compare<F: WatchedFile>(
+    node: &LocalNode,
+    cluster: ClusterId,
+    path: &Path,
+    content: Result<String, Problem>,
+) -> bool {
+    // Saves hashing the passwords at every poll of an outage.
+    if !node.has_quorum().await {
+        return false;
+    }
+    let result = match parse_in_background::<F>(path, content).await {
+        Ok(file) => file.apply(node, cluster, Occasion::Comparison).await,
+        Err(error) => Err(error),
+    };
+    match result {
+        Ok(()) => node.files.set_applied(F::NAME),
+        Err(error) if is_outage(&error) => return false,
+        Err(error) => {
+            tracing::warn!(%error, "this core's {} is not in force", F::NAME);
+            node.files.set_refused(F::NAME, &error);
+        }
+    }
+    true
+}
+
+const fn is_outage(error: &Problem) -> bool {
+    matches!(
+        error.code,
+        Code::TryAgain | Code::Unavailable | Code::NoQuorum
+    )
+}
+
+async fn wait_for_quorum(node: &LocalNode) {
+    while !node.has_quorum().await {
+        sleep(CLUSTER_POLL_INTERVAL).await;
     }
 }
 
@@ -210,12 +290,16 @@ fn has_other_cores(node: &LocalNode) -> bool {
     is_found
 }
 
+fn cluster_id(node: &LocalNode) -> Option<ClusterId> {
+    let mut id = None;
+    node.cluster
+        .view(|view| id = view.cluster().map(|cluster| cluster.id));
+    id
+}
+
 async fn wait_for_cluster(node: &LocalNode) -> ClusterId {
     loop {
-        let mut id = None;
-        node.cluster
-            .view(|view| id = view.cluster().map(|cluster| cluster.id));
-        if let Some(id) = id {
+        if let Some(id) = cluster_id(node) {
             return id;
         }
         sleep(CLUSTER_POLL_INTERVAL).await;
@@ -233,12 +317,16 @@ async fn parse_in_background<F: WatchedFile>(
 ) -> Result<F, Problem> {
     let path = path.to_owned();
     let text = content?;
+    blocking(move || parse_nonempty::<F>(&path, &text)).await
+}
+
+fn parse_nonempty<F: WatchedFile>(path: &Path, text: &str) -> Result<F, Problem> {
     // A shell redirection leaves an empty file until its command writes, or for good if that fails.
     if text.is_empty() {
         let error = "the file is empty; to declare nothing, leave a comment in it";
-        return Err(invalid::<F>(&path, error));
+        return Err(invalid::<F>(path, error));
     }
-    blocking(move || parse::<F>(&path, &text)).await
+    parse::<F>(path, text)
 }
 
 fn read<F: WatchedFile>(path: &Path) -> Result<String, Problem> {

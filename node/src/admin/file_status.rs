@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use quorate_admin::api::Problem;
 use quorate_auth::password;
 use quorate_model::access::{ManagedBy, Policy};
-use quorate_model::ids::TenantId;
+use quorate_model::ids::{ClusterId, TenantId};
 
 use super::rule_info::check_rule;
 
@@ -15,6 +15,8 @@ use super::rule_info::check_rule;
 pub(crate) struct FileStatus {
     /// The reasons, by what the log calls the file.
     refusals: Mutex<BTreeMap<&'static str, String>>,
+    /// The cluster in which each file was last applied, refused or found unchanged.
+    examined: Mutex<BTreeMap<&'static str, ClusterId>>,
     access: Mutex<AccessFileStatus>,
 }
 
@@ -34,6 +36,14 @@ impl FileStatus {
 
     pub(crate) fn set_applied(&self, file: &'static str) {
         self.refusals.lock().remove(file);
+    }
+
+    pub(crate) fn set_examined(&self, file: &'static str, cluster: ClusterId) {
+        self.examined.lock().insert(file, cluster);
+    }
+
+    pub(crate) fn examined_in(&self, file: &'static str) -> Option<ClusterId> {
+        self.examined.lock().get(file).copied()
     }
 
     pub(super) fn refusals(&self) -> BTreeMap<&'static str, String> {

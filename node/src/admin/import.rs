@@ -38,6 +38,7 @@ use super::local_node::LocalNode;
 use super::problems::from_rejection;
 use super::rule_info::rule_info;
 use crate::platform::random_seed;
+use crate::watched_file::Occasion;
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an import waits for another to finish. Long enough for a draft left by a crashed core
@@ -233,12 +234,13 @@ fn next_batch(edits: &mut impl Iterator<Item = Edit>) -> Vec<Edit> {
 }
 
 /// Updates the users and rules that the access file manages to match `file`. Returns false if this
-/// content has already been applied. Unless it `may_replace` another file, it must be the first.
+/// content has already been applied. Only a change may replace another file: an outdated one would
+/// bring back removed users, and shut out the newer ones.
 pub(crate) async fn apply_access_file(
     node: &LocalNode,
     cluster: ClusterId,
     file: AccessFile,
-    may_replace: bool,
+    occasion: Occasion,
 ) -> Result<bool, Problem> {
     let users = hash_users(file.users, Some(cluster)).await?;
     let old = hash_users(file.old_passwords, Some(cluster)).await?;
@@ -258,7 +260,12 @@ pub(crate) async fn apply_access_file(
     .await?;
     let is_due = |policy: &Policy| match policy.settings().file_digest {
         Some(applied) if applied == digest => Ok(false),
-        Some(_) if !may_replace => Err(Problem::new(
+        _ if occasion == Occasion::Comparison => Err(Problem::new(
+            Code::Configuration,
+            "another core has applied a different file since; copy that one, or apply this one \
+             again by adding a comment to it",
+        )),
+        Some(_) if occasion == Occasion::Join => Err(Problem::new(
             Code::Configuration,
             "this core is new, and its file differs from the one that the cluster applied last; \
              copy that one, or apply this one by adding a comment to it while the core runs",

@@ -275,6 +275,11 @@ impl LocalNode {
         }
     }
 
+    /// Whether this node is a core that can read with a quorum.
+    pub(crate) async fn has_quorum(&self) -> bool {
+        self.read(|_| ()).await.is_ok()
+    }
+
     pub(super) async fn read_with<T>(
         &self,
         consistency: Consistency,

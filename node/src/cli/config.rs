@@ -34,6 +34,7 @@ pub(super) fn run(
             let loaded = load(file, &overrides, dir)?;
             check_start(&loaded, output)?;
             access_file::check_strictly(&loaded.config)?;
+            watched_file::check_strictly::<DeclarationsFile>(&loaded.config)?;
             output.line("configuration ok")
         }
         ConfigCommand::Show {

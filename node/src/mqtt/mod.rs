@@ -22,6 +22,7 @@ use quorate_conf::{Config, HttpAuthConfig, JwtConfig, PostgresAuthConfig};
 use quorate_transport::sleep_aligned;
 use quorate_wiring::{ClusterControlPlane, ClusterHandle};
 use tokio::task::JoinError;
+use tokio::time::Instant;
 
 use crate::live_config::LiveConfig;
 use crate::memory;
@@ -29,6 +30,8 @@ use crate::platform::random_seed;
 
 const FENCE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const BROKER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node that could serve waits for its own files to be applied. It may lack a quorum.
+const MAX_FILE_WAIT: Duration = Duration::from_secs(15);
 
 /// Serves MQTT from when the node first holds a lease until `stop` completes. A replicant needs its
 /// broker even without listeners, because it can be chosen for sources and delayed messages.
@@ -37,6 +40,7 @@ pub(crate) async fn serve(
     cluster: ClusterHandle,
     peers: Peers,
     metrics: BrokerMetricsHandle,
+    has_pending_file: impl Fn() -> bool,
     stop: impl Future<Output = ()>,
 ) -> Result<(), Problem> {
     let config = live_config.get().config.clone();
@@ -50,7 +54,19 @@ pub(crate) async fn serve(
     let awaits_file = || config.auth.file.is_some() && !has_access_file(&cluster);
     // The first client is already subject to the cluster-wide limits and authenticators.
     let awaits_values = || live_config.pending(&cluster).is_some();
-    while peers.is_fenced() || cluster.awaited_cores() > 0 || awaits_file() || awaits_values() {
+    let mut could_serve_since = None;
+    loop {
+        let awaits_cluster = peers.is_fenced() || cluster.awaited_cores() > 0;
+        if awaits_cluster || awaits_file() || awaits_values() {
+            could_serve_since = None;
+        } else if !has_pending_file() {
+            break;
+        } else if could_serve_since.get_or_insert_with(Instant::now).elapsed() >= MAX_FILE_WAIT {
+            tracing::warn!(
+                "opening the listeners before auth.file or cluster.declarations is applied"
+            );
+            break;
+        }
         if !peers.is_fenced() && awaits_file() && metrics.start_awaiting_file() {
             tracing::info!("waiting for a core to apply auth.file before opening the listeners");
         }
