@@ -322,6 +322,20 @@ mod tests {
         }
     }
 
+    #[test]
+    fn empty_credentials_are_anonymous_unless_a_backend_could_accept_them() {
+        let is_anonymous = |chain: Chain, password: Option<&str>| {
+            let plan = chain.plan(&Login::sample(Some(""), password), false, &with_alice());
+            plan.check == Check::Done(Ok(None))
+        };
+        for password in [None, Some("")] {
+            assert!(is_anonymous(chain(&[Password], true), password));
+            assert!(!is_anonymous(chain(&[Password], false), password));
+            assert!(!is_anonymous(chain(&[Password, Http], true), password));
+        }
+        assert!(!is_anonymous(chain(&[Password], true), Some("pencil")));
+    }
+
     fn chain_of_tenant(tenant: &str, allow_anonymous: Option<bool>) -> Chain {
         let mut listener = Listener::default();
         listener.common.tenant = Some(TenantName::new(tenant).unwrap());

@@ -347,6 +347,25 @@ fn will_of_a_removed_user_is_not_published() {
 }
 
 #[test]
+fn will_of_a_locked_user_is_not_published() {
+    let cluster = Cluster::start();
+    cluster.add_user("ann", false);
+    cluster.add_user("bob", false);
+    let mut bob = cluster.log_in("bob");
+    bob.subscribe_to("#", AtMostOnce);
+    let mut ann = cluster.connect(&with_will("will", as_user("ann", Connect::new(V5, "ann"))));
+    cluster.edit(Edit::AddUser {
+        name: tenants::user("ann"),
+        password: quorate_auth::password::locked(),
+        is_superuser: false,
+        replace: true,
+    });
+    ann.expect_disconnect(NotAuthorized);
+    cluster.wait_for_denied_publishes(1);
+    bob.expect_nothing_pending();
+}
+
+#[test]
 fn will_of_a_banned_client_is_not_published() {
     let cluster = Cluster::start();
     let mut watcher = cluster.watcher("#");

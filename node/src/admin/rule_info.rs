@@ -215,6 +215,22 @@ mod tests {
     }
 
     #[test]
+    fn rule_for_the_delayed_prefix_is_refused() {
+        for (topic, is_valid) in [
+            ("$delayed/#", false),
+            ("$delayed/+/a", false),
+            ("a/$delayed/#", true),
+        ] {
+            let rule = Rule::new(
+                Permission::Deny,
+                Action::Publish,
+                RuleTopic::filter(topic).unwrap(),
+            );
+            assert_eq!(check_rule(&rule).is_ok(), is_valid, "{topic}");
+        }
+    }
+
+    #[test]
     fn topic_has_at_most_eight_placeholders() {
         for (rest, is_valid) in [("", true), ("${clientid}", false)] {
             let update = RuleUpdate {

@@ -200,6 +200,16 @@ fn access_file_has_the_same_users_and_rules() {
 }
 
 #[test]
+fn acl_file_warns_that_a_denied_will_refuses_its_client() {
+    let warnings = import("password_file users;acl_file acl").warnings;
+    assert!(
+        warnings
+            .iter()
+            .any(|warning| warning.contains("whose will"))
+    );
+}
+
+#[test]
 fn empty_acl_file_denies_everything() {
     let rules = rules_of(&import("acl_file empty"));
     assert_eq!(rules[0].permission, Permission::Deny);

@@ -234,6 +234,25 @@ def test_columns_and_parameters_of_other_types(node, postgres):
     wait_for_log(node, "password_hash does not exist")
 
 
+def test_user_name_must_be_spelled_as_in_its_row(node, postgres):
+    device = "0b3c4d5e-1111-2222-3333-444455556666"
+    postgres.query("CREATE EXTENSION citext")
+    for kind, columns, name, variant in [
+        ("uuid", "password_hash", device, device.upper()),
+        ("bigint", "password_hash", "42", "042"),
+        ("char(8)", "password_hash", "bob", "bob "),
+        ("char(8)", "*", "bob", "bob".ljust(8)),
+        ("citext", "*", "alice", "Alice"),
+    ]:
+        table = f"(SELECT '{name}'::{kind} AS username, '{mqtt.PASSWORD}' AS password_hash) users"
+        query = f"SELECT {columns} FROM {table} WHERE username = ${{username}}"
+        use(node, postgres, user_query=query, algorithm="plain")
+        assert login(node, name) == ACCEPTED, kind
+        assert login(node, variant) == NOT_AUTHORIZED, kind
+        assert login(node, variant, "wrong") == BAD_CREDENTIALS, kind
+    assert node.metric(ERRORS) == 0
+
+
 def test_tenant_column_chooses_the_tenant(node, postgres):
     node.cli("tenant", "create", "acme")
     cases = {"'acme'": ACCEPTED, "'gone'": NOT_AUTHORIZED, "NULL": NOT_AUTHORIZED}
@@ -294,6 +313,30 @@ def test_client_is_disconnected_when_its_rows_change_but_not_by_an_outage(node, 
             postgres.query(f"{change} WHERE username = '{user}'")
             clients[user].wait_closed()
         assert may_publish(clients["alice"], "own/alice/a")
+
+
+def test_will_is_published_only_if_the_changed_rows_allow_it(node, postgres):
+    changes = {
+        "will-deleted": "DELETE FROM mqtt_user",
+        "will-locked": "UPDATE mqtt_user SET password_hash = NULL",
+        "will-denied": "UPDATE mqtt_acl SET permission = 'deny'",
+        "will-reset": "UPDATE mqtt_user SET salt = 'other'",
+    }
+    use(node, postgres, recheck_interval="100ms")
+    with mqtt.connect(node, "watcher", user="root") as watcher:
+        watcher.subscribe("wills")
+        for user, change in changes.items():
+            postgres.query(
+                f"INSERT INTO mqtt_user SELECT '{user}', password_hash, salt FROM mqtt_user "
+                "WHERE username = 'alice';"
+                "INSERT INTO mqtt_acl (username, permission, action, topic) "
+                f"VALUES ('{user}', 'allow', 'all', 'wills')"
+            )
+            will = ("wills", user.encode())
+            with closing(mqtt.connect(node, user, user=user, will=will)) as client:
+                postgres.query(f"{change} WHERE username = '{user}'")
+                client.wait_closed()
+        assert watcher.receive() == b"will-reset"
 
 
 def test_nothing_stays_in_a_shared_session(node, postgres):
