@@ -5,7 +5,7 @@ use quorate_model::access::{
     Action, Cidr, NameMatcher, Permission, QosSet, Rule, RuleError, RuleTopic, StoredRule,
 };
 use quorate_model::retained::QoS;
-use quorate_model::topic::reserved::{QUEUE_PREFIX, object_topic};
+use quorate_model::topic::reserved::{DELAYED_PREFIX, QUEUE_PREFIX, object_topic};
 
 use super::access::source_info;
 
@@ -169,7 +169,14 @@ pub(crate) fn check_rule(rule: &Rule) -> Result<(), Problem> {
 
 /// Fails for the topic and group of a rule that could never match.
 fn check_effective(topic: Option<&str>, group: Option<&str>) -> Result<(), Problem> {
-    let Some(object) = misnamed_object(topic.unwrap_or_default(), group) else {
+    let topic = topic.unwrap_or_default();
+    if topic.starts_with(DELAYED_PREFIX) {
+        let error =
+            "this rule would never match: a delayed message is checked as a publish to its topic";
+        let hint = "name that topic, without `$delayed/SECONDS/`";
+        return Err(Problem::usage(error).with_hint(hint));
+    }
+    let Some(object) = misnamed_object(topic, group) else {
         return Ok(());
     };
     let error = "this rule would never match: a rule names a stream or queue as a whole";
