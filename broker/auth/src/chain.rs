@@ -195,7 +195,13 @@ impl Chain {
     fn admits_as_anonymous(&self, login: &Login, policy: &Policy) -> bool {
         let has_certificate =
             login.certificate.is_some() && self.steps.contains(&AuthMethod::Certificate);
-        let is_checkable = login.has_credentials() && can_check(&self.steps, login, policy);
+        // Many devices send empty fields. Only the HTTP backend could accept those.
+        let has_credentials = if self.has_step(AuthMethod::Http) {
+            login.has_credentials()
+        } else {
+            !login.is_blank()
+        };
+        let is_checkable = has_credentials && can_check(&self.steps, login, policy);
         let must_be_checked =
             has_certificate || is_checkable || login.is_meant_for_another_tenant();
         self.anonymous_tenant(policy) == Some(login.tenancy.tenant()) && !must_be_checked

@@ -53,6 +53,12 @@ impl Login {
         self.user_name.is_some() || self.password.is_some()
     }
 
+    /// Whether the user name and the password are both absent or empty.
+    pub(crate) fn is_blank(&self) -> bool {
+        self.user_name.as_ref().is_none_or(String::is_empty)
+            && self.password.as_ref().is_none_or(Vec::is_empty)
+    }
+
     pub(crate) fn is_meant_for_another_tenant(&self) -> bool {
         let user_name = self.user_name.as_deref().unwrap_or_default();
         self.tenancy

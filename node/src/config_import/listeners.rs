@@ -238,6 +238,12 @@ impl Listener {
         };
         let acl_file = section.take("acl_file");
         access.adopt(password_file.as_ref(), acl_file.as_ref(), host)?;
+        if let Some(line) = &acl_file {
+            warnings.add(
+                line,
+                "a client whose will these rules deny can no longer connect",
+            );
+        }
         if let Some(line) = &acl_file
             && login == Login::Unverified
         {
