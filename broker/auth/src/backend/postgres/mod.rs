@@ -41,6 +41,7 @@ const USER: Shape = Shape {
     required: &["password_hash"],
     optional: &["salt", "is_superuser"],
     as_json: &["tenant"],
+    checks_spelling: true,
     max_rows: 1,
 };
 const ACL: Shape = Shape {
@@ -48,6 +49,7 @@ const ACL: Shape = Shape {
     required: &["permission", "action", "topic"],
     optional: &["qos", "retain"],
     as_json: &[],
+    checks_spelling: false,
     // The extra row reveals that there are too many.
     max_rows: MAX_RULES + 1,
 };
@@ -261,28 +263,39 @@ impl Database {
         let Some(user) = &rows.user else {
             return Ok(Answer::Pass);
         };
-        let [hash, salt, is_superuser, tenant] = user.values().map_err(Failure::InvalidRow)?;
+        let [hash, salt, is_superuser, tenant, is_respelled] =
+            user.values().map_err(Failure::InvalidRow)?;
         if hash.is_empty() {
             return Ok(Answer::Deny);
         }
         let hash = self.hashing.convert(hash, salt);
         let hash = hash.map_err(Failure::InvalidRow)?;
         *self.latest_hash.lock() = Some(hash.clone());
-        let is_superuser = matches!(is_superuser.trim_end(), "true" | "1");
-        let has_rules = self.acl_query.is_some() && !is_superuser;
-        let rules = has_rules.then(|| parse_rules(&rows.acl)).transpose();
+        if is_respelled == "true" {
+            // Revocations, bans and rules would take it for another user.
+            let refusal = Refusal::Malformed("the user name is not spelled as in PostgreSQL");
+            return Ok(Answer::Verify(hash, Err(refusal), rows.digest()));
+        }
         // Only a client that knows the password learns of a bad tenant or rule.
         let verdict = self.tenant(tenant, tenancy).and_then(|tenant| {
-            let grant = Grant {
-                is_superuser,
-                rules: rules.map_err(Refusal::InvalidRow)?,
-                ..Grant::default()
-            };
+            let grant = self.grant(is_superuser, &rows.acl);
+            let grant = grant.map_err(Refusal::InvalidRow)?;
             let name = name.moved_to(tenant);
             let method = Method::Http(Box::new(grant));
             Ok(Some(Box::new(Principal { name, method })))
         });
         Ok(Answer::Verify(hash, verdict, rows.digest()))
+    }
+
+    fn grant(&self, is_superuser: &str, acl: &[Row]) -> Result<Grant, &'static str> {
+        let is_superuser = matches!(is_superuser.trim_end(), "true" | "1");
+        let has_rules = self.acl_query.is_some() && !is_superuser;
+        let rules = has_rules.then(|| parse_rules(acl)).transpose()?;
+        Ok(Grant {
+            is_superuser,
+            rules,
+            ..Grant::default()
+        })
     }
 
     /// `column` is JSON, or empty if the query has no column `tenant`.

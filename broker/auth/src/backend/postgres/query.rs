@@ -24,6 +24,8 @@ pub(super) struct Shape {
     pub(super) optional: &'static [&'static str],
     /// Optional columns that are returned as JSON, so that NULL differs from a missing column.
     pub(super) as_json: &'static [&'static str],
+    /// Adds a last column, which is `true` if the client has respelled its user name.
+    pub(super) checks_spelling: bool,
     pub(super) max_rows: usize,
 }
 
@@ -68,7 +70,8 @@ impl Query {
             fields.push(field);
             subquery.push_str(&format!("${}", fields.len()));
         }
-        let statement = shape.statement(&subquery);
+        let spelling = shape.checks_spelling.then(|| spelling_check(&mut fields));
+        let statement = shape.statement(&subquery, spelling);
         Ok(Self { statement, fields })
     }
 
@@ -108,8 +111,27 @@ impl Query {
     }
 }
 
+/// An expression for whether the client's user name differs from its form as the type with which
+/// the query compares it, or from the column `username`. Adds the parameter that it needs.
+fn spelling_check(fields: &mut Vec<Field>) -> String {
+    if !fields.contains(&Field::UserName) {
+        return "false::text".to_owned();
+    }
+    let sent = format!("${}::text", fields.len() + 1);
+    let stored = "to_json(query_result) ->> 'username'";
+    // A column of type `char(n)` is padded.
+    let mut differences = vec![format!("{sent} NOT IN ({stored}, rtrim({stored}))")];
+    for (index, field) in fields.iter().enumerate() {
+        if *field == Field::UserName {
+            differences.push(format!("{sent} <> ${}::text", index + 1));
+        }
+    }
+    fields.push(Field::UserName);
+    format!("({})::text", differences.join(" OR "))
+}
+
 impl Shape {
-    fn statement(&self, subquery: &str) -> String {
+    fn statement(&self, subquery: &str, last_column: Option<String>) -> String {
         let required = self.required.iter();
         let required = required.map(|name| format!("query_result.{name}::text"));
         // Unlike a column, a field of a JSON object may be missing.
@@ -117,7 +139,7 @@ impl Shape {
         let optional = optional.map(|name| format!("to_json(query_result) ->> '{name}'"));
         let as_json = self.as_json.iter();
         let as_json = as_json.map(|name| format!("(to_json(query_result) -> '{name}')::text"));
-        let values = required.chain(optional).chain(as_json);
+        let values = required.chain(optional).chain(as_json).chain(last_column);
         let columns = values.map(|value| format!("left({value}, {VALUE_LIMIT})"));
         let columns = Vec::from_iter(columns).join(", ");
         let max_rows = self.max_rows;

@@ -31,8 +31,9 @@ fn row(values: &[&str]) -> Row {
 }
 
 fn answer(config: &PostgresAuthConfig, user: [&str; 4], acl: &[[&str; 5]]) -> Answer {
+    let [hash, salt, is_superuser, tenant] = user;
     let rows = Rows {
-        user: Some(row(&user)),
+        user: Some(row(&[hash, salt, is_superuser, tenant, "false"])),
         acl: acl.iter().map(|values| row(values)).collect(),
     };
     let name = UserName::new("alice").unwrap();
