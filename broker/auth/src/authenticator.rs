@@ -13,7 +13,7 @@ use crate::chain::{Chain, Check, Plan};
 use crate::error::{Refusal, SetupError};
 use crate::jwt::{Jwt, JwtKeys};
 use crate::login::{Login, Verdict, Voucher};
-use crate::recheck::Watch;
+use crate::recheck::{Rights, Watch};
 use crate::workers::{Stats, Ticket, Workers};
 
 /// The default has no chains, and so refuses every client. All settings can change while logins are
@@ -207,7 +207,7 @@ impl Authenticator {
     pub fn watch(
         &self,
         ticket: &Ticket,
-        on_change: impl Fn() + Send + Sync + 'static,
+        on_change: impl Fn(Rights) + Send + Sync + 'static,
     ) -> Option<Watch> {
         self.workers.watch(ticket, Box::new(on_change))
     }

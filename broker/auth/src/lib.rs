@@ -52,6 +52,6 @@ pub use chain::Chain;
 pub use error::{Refusal, SetupError};
 pub use jwt::{JwtKeys, TokenParties};
 pub use login::{Certificate, Login, Verdict, Voucher};
-pub use recheck::Watch;
+pub use recheck::{Rights, Watch};
 pub use tenancy::Tenancy;
 pub use workers::{Stats, Ticket};

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use quorate_model::access::Grant;
 
 use crate::backend::RowsDigest;
 use crate::login::Login;
@@ -33,9 +34,19 @@ pub(crate) struct Admitted {
     pub(crate) rows: RowsDigest,
 }
 
+/// What a client's rows give it after they have changed.
+#[derive(Debug)]
+pub enum Rights {
+    /// The user has no row, or no password.
+    Ended,
+    Granted(Box<Grant>),
+    /// A row is invalid.
+    Unknown,
+}
+
 pub(crate) struct Watched {
     pub(crate) admitted: Admitted,
-    pub(crate) on_change: Box<dyn Fn() + Send + Sync>,
+    pub(crate) on_change: Box<dyn Fn(Rights) + Send + Sync>,
 }
 
 /// Keeps a client in the rounds until it is dropped.
@@ -113,7 +124,7 @@ mod tests {
             };
             rechecks.add(Watched {
                 admitted,
-                on_change: Box::new(|| {}),
+                on_change: Box::new(|_| {}),
             })
         };
         let interval = Duration::from_secs(60);

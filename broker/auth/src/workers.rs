@@ -23,7 +23,7 @@ use crate::jwt::{Jwt, TokenError};
 use crate::login::{Login, Verdict, Voucher};
 use crate::password;
 use crate::queue::Queue;
-use crate::recheck::{Admitted, Rechecks, Watch, Watched};
+use crate::recheck::{Admitted, Rechecks, Rights, Watch, Watched};
 use crate::scheduler::{ActiveJob, Eligible, Entry, Outcome, SourceNetwork};
 
 /// The pause after each fetch of the key set, however many tokens name unknown keys.
@@ -223,7 +223,7 @@ impl Workers {
     pub(crate) fn watch(
         &self,
         ticket: &Ticket,
-        on_change: Box<dyn Fn() + Send + Sync>,
+        on_change: Box<dyn Fn(Rights) + Send + Sync>,
     ) -> Option<Watch> {
         let mut admitted = *ticket.admission.by_database.lock().take()?;
         let backend = self.postgres.backend();
@@ -474,9 +474,9 @@ impl Workers {
         {
             let Admitted { login, rows } = &watched.admitted;
             match Box::pin(database.recheck(login)).await {
-                Ok(current) => {
+                Ok((current, rights)) => {
                     if current != *rows {
-                        (watched.on_change)();
+                        (watched.on_change)(rights);
                     }
                     return started + spacing;
                 }

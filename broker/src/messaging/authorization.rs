@@ -7,9 +7,11 @@
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
-use quorate_auth::Refusal;
+use quorate_auth::{Refusal, Rights};
 use quorate_listener::{ClientNames, Layers, ReloadableTls};
-use quorate_model::access::{Client, Decision, Permissions, Policy, Principal, Reason, UserName};
+use quorate_model::access::{
+    Client, Decision, Method, Permissions, Policy, Principal, Reason, UserName, WillAuthor,
+};
 use quorate_model::ids::{TenantId, Timestamp};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::topic::reserved::reserved_prefix;
@@ -318,6 +320,53 @@ fn reload(
     tracing::debug!(%client, "disconnecting client: its credentials are no longer valid");
     sessions.disconnect(session, ReasonCode::NotAuthorized, connections, turn);
     false
+}
+
+/// Checks the will of a client whose rows in PostgreSQL have changed. The check when it is due
+/// cannot do that, because rights are not stored with a will.
+pub(crate) fn cancel_will_unless_allowed(
+    shared: &Shared,
+    entry: &mut SessionEntry,
+    rights: Rights,
+    turn: &mut Turn,
+) {
+    let Some(will) = entry.session.will() else {
+        return;
+    };
+    let id = entry.session.client_id();
+    let topic = will.message().topic();
+    let meta = will.message().meta();
+    let is_allowed = match rights {
+        Rights::Ended => false,
+        // One mistyped rule must not cost a fleet its wills.
+        Rights::Unknown => true,
+        Rights::Granted(grant) => {
+            let identity = entry.access.identity();
+            let principal = identity.user().map(|name| Principal {
+                name: name.clone(),
+                method: Method::Http(grant),
+            });
+            let client = Client {
+                principal: principal.as_ref(),
+                ..identity.client(id)
+            };
+            let permissions = shared.policy.get().permissions(client);
+            let decision = permissions.publish(client, topic, meta.qos, meta.retain);
+            decision.is_allowed()
+        }
+    };
+    if !is_allowed {
+        report(shared, Denied::Publish, id, topic, turn);
+        entry.session.cancel_will();
+        entry.drop_cancelled_will(turn);
+    }
+}
+
+/// Whether an access file has removed the author's user, which remains only to keep its sessions.
+pub(crate) fn is_locked(policy: &Policy, author: &WillAuthor) -> bool {
+    let name = author.user.as_ref().filter(|_| author.is_stored_user);
+    let user = name.and_then(|name| policy.user(name));
+    user.is_some_and(|user| user.password == quorate_auth::password::locked())
 }
 
 /// A request that a client can be denied.

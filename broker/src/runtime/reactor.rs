@@ -1228,8 +1228,8 @@ impl Reactor {
             } => self
                 .handshake_handler()
                 .on_login_checked(connection, verdict),
-            ReactorEvent::CredentialsChanged(key) => {
-                self.handshake_handler().on_credentials_changed(key);
+            ReactorEvent::CredentialsChanged(key, rights) => {
+                self.handshake_handler().on_credentials_changed(key, rights);
             }
             ReactorEvent::CapacityAvailable => {
                 self.delivery

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 
 use data_encoding::BASE64;
 use quorate_auth::scram::{self, Step};
-use quorate_auth::{Certificate, Login, Progress, Refusal, Tenancy, Verdict};
+use quorate_auth::{Certificate, Login, Progress, Refusal, Rights, Tenancy, Verdict};
 use quorate_conf::CertificateName;
 use quorate_listener::ClientNames;
 use quorate_model::access::{Policy, Tenants, UserName};
@@ -29,7 +29,9 @@ use super::client_id;
 use super::refusal::{Applicant, recorded_part};
 use super::waiting::OVERLOADED;
 use crate::clients::presence;
-use crate::messaging::authorization::{admitted_tenant, is_banned, is_banned_before_login};
+use crate::messaging::authorization::{
+    admitted_tenant, cancel_will_unless_allowed, is_banned, is_banned_before_login,
+};
 use crate::shared::Shared;
 use crate::state::connection::{
     AuthStage, Authenticating, Authorities, Connection, Connections, Identity, LoginBudget,
@@ -317,8 +319,8 @@ impl HandshakeHandler<'_> {
             pending.identity.voucher = ticket.voucher();
             let mailboxes = Arc::clone(&self.shared.mailboxes);
             let reactor = self.turn.reactor();
-            let on_change = move || {
-                mailboxes[reactor.index()].push(ReactorEvent::CredentialsChanged(key));
+            let on_change = move |rights: Rights| {
+                mailboxes[reactor.index()].push(ReactorEvent::CredentialsChanged(key, rights));
             };
             if let Some(watch) = self.shared.authenticator.watch(ticket, on_change) {
                 self.connections.set_watch(key, watch);
@@ -328,7 +330,7 @@ impl HandshakeHandler<'_> {
     }
 
     /// The client gets its new rights, if it has any, by logging in again.
-    pub(crate) fn on_credentials_changed(&mut self, key: ConnectionKey) {
+    pub(crate) fn on_credentials_changed(&mut self, key: ConnectionKey, rights: Rights) {
         let detail = "the client's rows in PostgreSQL have changed";
         let Some(session) = self.connections.session(key) else {
             return self.refuse_login(key, ReasonCode::NotAuthorized, &detail);
@@ -336,6 +338,8 @@ impl HandshakeHandler<'_> {
         let kind = IncidentKind::Disconnect(presence::cause(Some(ReasonCode::NotAuthorized)));
         self.sessions
             .record_incident(session, kind, Occurrence::explanation(detail));
+        let entry = &mut self.sessions[session];
+        cancel_will_unless_allowed(self.shared, entry, rights, self.turn);
         self.disconnect(session, ReasonCode::NotAuthorized);
     }
 

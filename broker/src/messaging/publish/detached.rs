@@ -133,6 +133,7 @@ impl PublishHandler<'_> {
         let policy = shared.policy.get();
         let is_authorized =
             policy.allows_will(author, client.as_str(), (topic, meta.qos, meta.retain))
+                && !authorization::is_locked(&policy, author)
                 && !authorization::is_banned(shared, client, author.user.as_ref(), author.address);
         if !is_authorized {
             authorization::report(shared, Denied::Publish, client, topic, self.turn);

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use quorate_auth::Verdict;
+use quorate_auth::{Rights, Verdict};
 use quorate_listener::Socket;
 use quorate_model::access::WillAuthor;
 use quorate_model::ids::{ObjectId, Offset, Revision, TenantId};
@@ -52,7 +52,7 @@ pub(crate) enum ReactorEvent {
         verdict: Verdict,
     },
     /// The rows in PostgreSQL that have admitted this connection's client have changed.
-    CredentialsChanged(ConnectionKey),
+    CredentialsChanged(ConnectionKey, Rights),
     /// A newly accepted socket for this reactor to serve.
     NewSocket(AcceptedSocket),
     /// A batch of messages forwarded by another node. Posted by `receive_loop` in

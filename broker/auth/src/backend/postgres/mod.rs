@@ -33,6 +33,7 @@ use super::{Answer, Failure};
 use crate::acl::{self, MAX_RULES, RuleRow};
 use crate::error::{Refusal, SetupError};
 use crate::login::Login;
+use crate::recheck::Rights;
 use crate::template::Field;
 use crate::tenancy::Tenancy;
 
@@ -162,16 +163,30 @@ impl Database {
 
     /// Runs the queries again for a connected client. A data exception is an error here, because
     /// its values were valid, and another user's row may be the cause.
-    pub(crate) async fn recheck(&self, login: &Login) -> Result<RowsDigest, String> {
+    pub(crate) async fn recheck(&self, login: &Login) -> Result<(RowsDigest, Rights), String> {
         let Some(lookup) = self.lookup(login) else {
-            return Ok(Rows::default().digest());
+            return Ok((Rows::default().digest(), Rights::Ended));
         };
         match timeout(self.timeout, self.fetch(&lookup)).await {
-            Ok(Ok(rows)) => Ok(rows.digest()),
+            Ok(Ok(rows)) => Ok((rows.digest(), self.rights(&rows))),
             Ok(Err(error)) if is_data_exception(&error) => Err("a data exception".to_owned()),
             Ok(Err(error)) => Err(describe(&error)),
             Err(_) => Err(format!("no response within {:?}", self.timeout)),
         }
+    }
+
+    fn rights(&self, rows: &Rows) -> Rights {
+        let Some(user) = &rows.user else {
+            return Rights::Ended;
+        };
+        let Ok([hash, _, is_superuser, _, _]) = user.values::<5>() else {
+            return Rights::Unknown;
+        };
+        if hash.is_empty() {
+            return Rights::Ended;
+        }
+        let grant = self.grant(is_superuser, &rows.acl);
+        grant.map_or(Rights::Unknown, |grant| Rights::Granted(Box::new(grant)))
     }
 
     /// Drops the credentials that [`Self::recheck`] does not need.
