@@ -1,6 +1,9 @@
 //! Tests of replays: bulk deliveries that the broker spreads over time. These are the retained
 //! messages after a SUBSCRIBE, and the retransmissions after a reconnect.
 
+use std::collections::BTreeSet;
+use std::num::NonZeroU16;
+
 use quorate_broker::{Broker, ControlPlane, Peers};
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Acknowledgement, Connect, Packet, SubscriptionOptions};
@@ -247,6 +250,88 @@ fn replaced_retained_message_is_resent_on_another_node() {
             client.expect_and_ack("t", successor);
             client.expect_nothing_pending();
         });
+    }
+}
+
+/// An offline session misses QoS 0 messages, and the scan has passed the topics of its window.
+#[test]
+fn interrupted_replay_sends_the_qos_0_successors_of_unsent_messages() {
+    const RETAINED: usize = 10;
+    for is_moved in [false, true] {
+        let broker = TestBroker::start();
+        broker.control_plane.enable_message_log();
+        publish_many_retained(&broker, RETAINED);
+        let mut connect = persistent_connect(Version::V5, "client");
+        connect.receive_maximum = NonZeroU16::new(1);
+        let mut client = broker.subscriber_with(&connect, "many/+", QoS::AtLeastOnce);
+        client.receive();
+        client.close_without_disconnect();
+        broker.control_plane.wait_for_offline_session("client");
+        let mut publisher = broker.client(Version::V5, "publisher");
+        for number in 0..RETAINED {
+            let topic = format!("many/{number}");
+            publisher.publish(&retained_message(&topic, QoS::AtMostOnce, b"successor"));
+        }
+        // Its PUBACK follows the commits of the others.
+        publisher.publish(&retained_message("other", QoS::AtLeastOnce, b"x"));
+        publisher.disconnect();
+        let check = |client: &mut Client| {
+            let mut topics = BTreeSet::new();
+            while topics.len() < RETAINED {
+                topics.insert(client.receive_and_ack().as_publish().topic.to_owned());
+            }
+        };
+        if is_moved {
+            move_session(broker, &connect, check);
+        } else {
+            check(&mut broker.connect(&connect));
+        }
+    }
+}
+
+/// The publisher replaces each job that the worker takes, so the worker's queue is never empty.
+#[test]
+fn busy_subscriber_gets_retained_messages() {
+    // More than one batch.
+    const RETAINED: usize = 40;
+    const MAX_JOBS: usize = 1_000;
+    let broker = TestBroker::start();
+    broker.control_plane.enable_message_log();
+    publish_many_retained(&broker, RETAINED);
+    let mut publisher = broker.client(Version::V5, "publisher");
+    for (id, is_persistent, qos) in [
+        ("a", false, QoS::AtMostOnce),
+        ("b", false, QoS::AtLeastOnce),
+        ("c", true, QoS::AtLeastOnce),
+    ] {
+        let mut connect = if is_persistent {
+            persistent_connect(Version::V5, id)
+        } else {
+            Connect::new(Version::V5, id)
+        };
+        connect.receive_maximum = NonZeroU16::new(1);
+        let mut worker = broker.subscriber_with(&connect, id, QoS::AtLeastOnce);
+        let job = message(id, QoS::AtLeastOnce, b"job");
+        for _ in 0..5 {
+            publisher.publish(&job);
+        }
+        let first = worker.expect_message(id, b"job");
+        worker.subscribe_to("many/+", qos);
+        worker.acknowledge(&first.as_publish());
+        let mut topics = BTreeSet::new();
+        let mut jobs = 0;
+        while topics.len() < RETAINED {
+            let received = worker.receive();
+            let publish = received.as_publish();
+            if publish.retain {
+                assert!(topics.insert(publish.topic.to_owned()), "sent twice");
+            } else {
+                jobs += 1;
+                assert!(jobs < MAX_JOBS, "{id} has {} messages", topics.len());
+                publisher.publish(&job);
+            }
+            worker.acknowledge(&publish);
+        }
     }
 }
 

@@ -60,6 +60,17 @@ fn expired_message_is_not_delivered() {
     throttled.expect_nothing_pending();
 }
 
+#[test]
+fn message_with_expiry_0_reaches_connected_subscribers() {
+    let broker = TestBroker::start();
+    let mut subscriber = broker.subscriber(Version::V5, "subscriber", "t", QoS::ExactlyOnce);
+    let mut publisher = broker.client(Version::V5, "publisher");
+    for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
+        publisher.publish(&expiring_message("t", qos, b"now", 0));
+        assert_expiry_in(1..=1, &subscriber.expect_and_ack("t", b"now"));
+    }
+}
+
 #[track_caller]
 fn assert_expiry_in(range_s: RangeInclusive<u32>, received: &ReceivedPacket) {
     let remaining_s = received.as_publish().properties.expiry_s.unwrap();
