@@ -26,6 +26,13 @@ impl MonotonicTime {
         self.plus_millis(seconds as u64 * 1000)
     }
 
+    /// When a message that is published at `self` expires. A Message Expiry Interval of 0 counts as
+    /// 1 s, because the message would otherwise expire before any subscriber could get it.
+    #[must_use]
+    pub fn message_expiry(self, interval_s: Option<u32>) -> Self {
+        interval_s.map_or(Self::NEVER, |seconds| self.plus_seconds(seconds.max(1)))
+    }
+
     /// Milliseconds from `self` to `later`, or zero if `later` is not after `self`.
     pub const fn millis_until(self, later: Self) -> u64 {
         later.0.saturating_sub(self.0)

@@ -574,8 +574,7 @@ impl BrokerAdmin {
         {
             return Err(ReasonCode::ServerUnavailable);
         }
-        let expiry = |seconds| shared.clock.now().plus_seconds(seconds);
-        let expires = properties.expiry_s.map_or(MonotonicTime::NEVER, expiry);
+        let expires = shared.clock.now().message_expiry(properties.expiry_s);
         let sender = source
             .as_ref()
             .map(|source| ClientHash::from_client(&source.client));

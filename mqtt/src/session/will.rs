@@ -80,11 +80,10 @@ impl Will {
         now: MonotonicTime,
         publisher: Option<ClientHash>,
     ) -> Message {
-        let expires = stored.expiry_s.map(|seconds| now.plus_seconds(seconds));
         let meta = MessageMeta {
             qos: stored.message.qos,
             retain: stored.retain,
-            expires: expires.unwrap_or(MonotonicTime::NEVER),
+            expires: now.message_expiry(stored.expiry_s),
             publisher,
         };
         let message = &stored.message;
@@ -98,9 +97,8 @@ impl Will {
 
     /// Builds the message to publish at `now`. `publisher` is the hash of the client's ID.
     pub(super) fn to_message(&self, now: MonotonicTime, publisher: ClientHash) -> Message {
-        let expires = self.expiry_s.map(|seconds| now.plus_seconds(seconds));
         let meta = MessageMeta {
-            expires: expires.unwrap_or(MonotonicTime::NEVER),
+            expires: now.message_expiry(self.expiry_s),
             publisher: Some(publisher),
             ..*self.message.meta()
         };

@@ -43,7 +43,6 @@ use quorate_mqtt::limits::Limits;
 use quorate_mqtt::message::{Attribution, MessageMeta, MessageRef};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Accepted, AckToken, DeliveryLease, InboundPublish, Input};
-use quorate_mqtt::time::MonotonicTime;
 use quorate_sync::ReadGuard;
 use tail_queries::TailQueries;
 
@@ -265,9 +264,7 @@ impl PublishHandler<'_> {
         let meta = MessageMeta {
             qos: publish.qos,
             retain: publish.retain,
-            expires: expiry_s.map_or(MonotonicTime::NEVER, |seconds| {
-                self.turn.now().plus_seconds(seconds)
-            }),
+            expires: self.turn.now().message_expiry(expiry_s),
             publisher: Some(ClientHash::from_client(
                 self.sessions[session].session.client_id(),
             )),

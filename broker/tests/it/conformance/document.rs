@@ -33,6 +33,7 @@ Tests for MQTT 3.1.1 also run against MQTT 3.1 where the two versions agree.
 against a broker without a message log, which grants QoS 2.
 - Any received bytes reset the keep-alive timer, so a client that sends a large packet slowly is \
 not disconnected. The standards count only complete packets.
+- A Message Expiry Interval of 0 counts as 1 second, so that connected subscribers get the message.
 - The No Local option does not apply to retained messages: a client that subscribes receives the \
 retained messages that it published itself.
 - A message published while a new subscription waits for its retained messages may be delivered \
