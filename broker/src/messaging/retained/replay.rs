@@ -430,8 +430,8 @@ impl ReplayHandler<'_> {
         let shared = self.shared;
         let control = &*shared.control;
         let topic = &message.topic;
-        // A message that has been replaced, or is about to be, must not follow its successor, which
-        // the session gets as it is published. One that the client may hold is owed all the same.
+        // A message that has been replaced, or is about to be, must not follow its successor. One
+        // that the client may hold is owed all the same.
         let is_owed = is_resent && !message.is_overtaken;
         let pending = &shared.pending_retained;
         let is_being_replaced = shared.proposals.is_retain_pending(topic)
@@ -470,7 +470,35 @@ impl ReplayHandler<'_> {
             self.sessions
                 .notify(session, Input::Writable, self.connections, self.turn);
         }
+        if outcome.is_none() && !is_being_replaced {
+            self.send_qos0_successor(session, topic);
+        }
         true
+    }
+
+    /// Sends the retained message of a topic whose message in the window is skipped, unless the log
+    /// brings it. Even a live copy may have been lost with a connection, and the scan has passed
+    /// the topic, so the client could otherwise be left without any value.
+    fn send_qos0_successor(&mut self, session: SessionKey, topic: &TopicName) {
+        let shared = self.shared;
+        let addr = self.turn.addr(session);
+        let cache = self.delivery.router_cache();
+        let router = shared.router.read();
+        let subscriber = router.repeat_subscriber(addr, topic.as_str(), false, cache);
+        drop(router);
+        let Some(subscriber) = subscriber else {
+            return;
+        };
+        shared.control.view(&mut |view| {
+            if let Some(retained) = view.retained(topic)
+                && retained.message.qos == QoS::AtMostOnce
+            {
+                self.charge_size(retained);
+                let subscription_id = subscriber.subscription_id;
+                let target = Target::new(session, QoS::AtMostOnce, true, subscription_id);
+                self.deliver(target, topic, retained, None);
+            }
+        });
     }
 
     fn advance_scans(&mut self, session: SessionKey) {
