@@ -736,7 +736,12 @@ impl Reactor {
             let acked_at = has_acked.then_some(self.turn.now());
             delivery::report_queue(&self.shared, self.turn.addr(session), entry, acked_at);
             if entry.is_replaying() {
-                self.replay_handler().advance(session);
+                // A backlog in the log may hold older messages on the replay's topics.
+                if has_acked && !self.log_reader.has_backlog(session, &self.sessions) {
+                    self.replay_handler().advance_after_ack(session);
+                } else {
+                    self.replay_handler().advance(session);
+                }
                 self.run_effects();
             }
         }

@@ -436,6 +436,19 @@ impl Session {
             .map_or(0, |outbound| outbound.queued_count())
     }
 
+    /// Marks the messages that are now waiting for send quota, except the jobs of work queues.
+    pub fn mark_queue(&mut self) {
+        if let Some(outbound) = &mut self.outbound {
+            outbound.mark_queue();
+        }
+    }
+
+    /// Whether a message that [`Self::mark_queue`] has marked is still queued.
+    pub fn has_marked_messages(&self) -> bool {
+        let outbound = self.outbound.as_ref();
+        outbound.is_some_and(|outbound| outbound.has_marked_messages())
+    }
+
     /// The send quota for the next queued message, or else for one at QoS 1.
     pub fn next_send_quota(&self) -> usize {
         let outbound = self.outbound.as_ref();

@@ -109,6 +109,14 @@ impl Outbound {
         self.queue.len()
     }
 
+    pub(super) const fn mark_queue(&mut self) {
+        self.queue.mark_end();
+    }
+
+    pub(super) fn has_marked_messages(&self) -> bool {
+        self.queue.has_marked()
+    }
+
     pub(super) fn inflight_count(&self) -> usize {
         self.inflight.len()
     }

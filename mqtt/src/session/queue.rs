@@ -30,6 +30,8 @@ pub(super) struct Queue {
     /// Whether the latest reliable message to be popped was a job.
     was_job_last: bool,
     last_turn: u64,
+    /// The value of `last_turn` at the latest [`Self::mark_end`].
+    marked_turn: u64,
     /// By topic hash, the turn of the last reliable message. Built on demand, because few queues
     /// mix the two classes.
     leaders: Option<BTreeMap<u64, u64>>,
@@ -58,6 +60,7 @@ impl Queue {
             earliest_expiry: MonotonicTime::NEVER,
             was_job_last: false,
             last_turn: 0,
+            marked_turn: 0,
             leaders: None,
         }
     }
@@ -129,13 +132,24 @@ impl Queue {
 
     /// Whether the next unreliable message must wait for a reliable one.
     pub(super) fn awaits_leader(&self) -> bool {
-        let Some(next) = self.unreliable.messages.front() else {
-            return false;
-        };
+        let next = self.unreliable.messages.front();
+        next.is_some_and(|next| self.has_reliable_through(next.turn))
+    }
+
+    pub(super) const fn mark_end(&mut self) {
+        self.marked_turn = self.last_turn;
+    }
+
+    pub(super) fn has_marked(&self) -> bool {
+        self.has_reliable_through(self.marked_turn)
+    }
+
+    /// Whether a reliable message with this turn or an earlier one is queued. Jobs have no turns.
+    fn has_reliable_through(&self, turn: u64) -> bool {
         let mut numbered = self
             .reliable()
             .filter(|message| message.job_lease().is_none());
-        next.turn > 0 && numbered.next().is_some_and(|first| first.turn <= next.turn)
+        turn > 0 && numbered.next().is_some_and(|first| first.turn <= turn)
     }
 
     /// Behind the jobs that are waiting, and behind one other message if a job was sent last.

@@ -3,6 +3,9 @@
 //! A *replay* scans the view for one subscription in small steps, limited by the client's output
 //! space and a budget for each turn. Its position is a `RetainedCursor`.
 //!
+//! A replay normally waits until the session's queue is empty. A busy client's never is, so after an
+//! acknowledgement the replay may also add one *batch* to it, once the previous batch has been sent.
+//!
 //! Another node can forward a retained message to this one before the view contains it. Such a
 //! message is *pending* until it reaches the view or times out; `pending_retained` numbers these
 //! messages in order of arrival. A replay must not send an older value after a newer one, so it has
@@ -68,6 +71,10 @@ const MAX_SCANNED_TOPICS_PER_TURN: usize = 4_096;
 /// A replay adds to a connection's output only below this size. Small messages are copied into it,
 /// and a whole fleet may subscribe over stalled links.
 const MAX_OUTPUT_BYTES: usize = 32 * 1024;
+/// The most messages of one batch, which the session's later messages have to wait for.
+const MAX_BATCH_MESSAGES: usize = 32;
+/// A batch takes no further message once it has this size.
+const MAX_BATCH_BYTES: usize = 32 * 1024;
 /// Number of pending retained messages that one turn checks against the view.
 const MAX_PENDING_CHECKS_PER_TURN: usize = 64;
 /// Number of topics that one replay may defer until the view has caught up. For further topics, it
@@ -134,6 +141,40 @@ impl Replays {
 
     const fn charge(&mut self, topics: usize) {
         self.scan_budget = self.scan_budget.saturating_sub(topics);
+    }
+}
+
+/// A replay adds to a session's queue only while that is empty or below this size.
+#[derive(Clone, Copy, Debug)]
+struct QueueLimit {
+    messages: usize,
+    bytes: usize,
+}
+
+impl QueueLimit {
+    const EMPTY: Self = Self {
+        messages: 0,
+        bytes: 0,
+    };
+}
+
+/// The result of one step of a replay.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Advanced,
+    /// The next message does not fit behind the queued ones.
+    QueueFull,
+    Finished,
+}
+
+impl Step {
+    /// For a cursor whose scan is done.
+    const fn after_scan(cursor: &RetainedCursor) -> Self {
+        if cursor.deferred_topics.is_empty() {
+            Self::Finished
+        } else {
+            Self::Advanced
+        }
     }
 }
 
@@ -292,10 +333,33 @@ impl ReplayHandler<'_> {
     /// pending message blocks them. A full output needs no scheduling: this is called again after
     /// the reactor has written to the client, handled a packet from it or committed its checkpoint.
     pub(crate) fn advance(&mut self, session: SessionKey) {
+        self.advance_within(session, QueueLimit::EMPTY);
+    }
+
+    /// Like [`Self::advance`], but may add a batch behind the session's queued messages.
+    pub(crate) fn advance_after_ack(&mut self, session: SessionKey) {
+        let state = &self.sessions[session].session;
+        let queued = state.queued_messages();
+        // On a fenced node, a QoS 0 message would overtake the queued ones on its topic.
+        if queued == 0 || state.has_marked_messages() || self.turn.is_fenced() {
+            return self.advance(session);
+        }
+        let limit = QueueLimit {
+            messages: queued + MAX_BATCH_MESSAGES,
+            bytes: state.queued_bytes() + MAX_BATCH_BYTES,
+        };
+        self.advance_within(session, limit);
+        let state = &mut self.sessions[session].session;
+        if state.queued_messages() > queued {
+            state.mark_queue();
+        }
+    }
+
+    fn advance_within(&mut self, session: SessionKey, limit: QueueLimit) {
         handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
             .bring_up_to_date(session);
-        self.send_window(session);
-        self.advance_scans(session);
+        self.send_window(session, limit);
+        self.advance_scans(session, limit);
         let handle = self.sessions.handle(session);
         let entry = &mut self.sessions[session];
         let Some(persistent) = &mut entry.persistent else {
@@ -308,14 +372,14 @@ impl ReplayHandler<'_> {
 
     /// Passes the stored messages of a persistent session's window to the session, and removes the
     /// acknowledged ones.
-    fn send_window(&mut self, session: SessionKey) {
+    fn send_window(&mut self, session: SessionKey, limit: QueueLimit) {
         while let Some(window) = self.window(session)
             && let Some((position, message)) = window.next_message()
         {
             // Messages that are resent may queue, so that they precede their successors in the log.
             let is_resent = window.may_have_been_sent(position.offset);
             let may_queue = is_resent && self.sessions[session].connection.is_some();
-            if !may_queue && !self.can_send_now(session) {
+            if !may_queue && !self.can_send(session, limit) {
                 break;
             }
             if !is_resent && self.sessions[session].session.is_rolled_back() {
@@ -448,6 +512,10 @@ impl ReplayHandler<'_> {
                 current.filter(|_| !is_being_replaced)
             };
             if let Some(retained) = retained {
+                if !is_resent && !self.fits_queue(session, topic, retained) {
+                    outcome = Some(DeliveryOutcome::Deferred);
+                    return;
+                }
                 let subscription_id = NonZeroU32::new(message.subscription_id);
                 let target = Target::new(session, message.qos, true, subscription_id);
                 let time = Timestamp::default();
@@ -501,11 +569,11 @@ impl ReplayHandler<'_> {
         });
     }
 
-    fn advance_scans(&mut self, session: SessionKey) {
+    fn advance_scans(&mut self, session: SessionKey, limit: QueueLimit) {
         let Some(mut cursors) = self.sessions[session].retained_cursors.take() else {
             return;
         };
-        while self.can_scan(session)
+        while self.can_scan_within(session, limit)
             && !self.awaits_release_ahead(session)
             && let Some((key, cursor, delivered_live)) = cursors.current()
             && !self.follows_reserved_scan(session, key)
@@ -528,8 +596,10 @@ impl ReplayHandler<'_> {
                 }
                 break;
             }
-            if self.scan_retained(session, filter, cursor, delivered_live) {
-                cursors.finish_current();
+            match self.scan_retained(session, filter, cursor, delivered_live) {
+                Step::Advanced => {}
+                Step::QueueFull => break,
+                Step::Finished => cursors.finish_current(),
             }
         }
         if !cursors.is_empty() {
@@ -537,18 +607,19 @@ impl ReplayHandler<'_> {
         }
     }
 
-    /// Performs one step of a replay. Returns true when the replay is complete.
+    /// Performs one step of a replay. Unless the session's queue is empty, that ends at the first
+    /// matching topic.
     fn scan_retained(
         &mut self,
         session: SessionKey,
         filter: &TopicFilter,
         cursor: &mut RetainedCursor,
         delivered_live: &DeliveredLive,
-    ) -> bool {
+    ) -> Step {
         let must_release = self.must_release_ahead(session, cursor);
         if cursor.is_scan_done {
             if must_release && self.release_ahead(session, cursor.deferred_topics.len()) {
-                return false;
+                return Step::Advanced;
             }
             return self.replay_deferred_topics(session, cursor, delivered_live);
         }
@@ -560,6 +631,7 @@ impl ReplayHandler<'_> {
             stopped_at: None,
         };
         let mut is_releasing = false;
+        let mut is_queue_full = false;
         control.view(&mut |view| {
             let after = after.as_ref();
             // In the same view as the scan, which thus finds no further message.
@@ -585,6 +657,10 @@ impl ReplayHandler<'_> {
                 if cursor.is_delivered_by_log(retained) {
                     return self.can_scan(session);
                 }
+                if !self.fits_queue(session, topic, retained) {
+                    is_queue_full = true;
+                    return false;
+                }
                 self.charge_size(retained);
                 if cursor.deferred_topics.len() < MAX_DEFERRED_TOPICS
                     && shared.pending_retained.contains_topic(topic)
@@ -601,31 +677,34 @@ impl ReplayHandler<'_> {
         self.replays.charge(scan.visited + SCAN_OVERHEAD_TOPICS);
         if is_releasing {
             cursor.last_topic = after;
-            return false;
+            return Step::Advanced;
+        }
+        if is_queue_full {
+            // That was the step's first match, so repeating the step sends nothing twice.
+            cursor.last_topic = after;
+            return Step::QueueFull;
         }
         cursor.last_topic = scan.stopped_at;
         if cursor.last_topic.is_some() {
-            return false;
+            return Step::Advanced;
         }
         // The deferred topics are sent once all messages that are pending now have reached the
         // view.
         cursor.is_scan_done = true;
         cursor.wait_for_seq = self.shared.pending_retained.last_seq();
-        cursor.deferred_topics.is_empty()
+        Step::after_scan(cursor)
     }
 
-    /// Sends the topics that the scan deferred. Returns true when none is left.
+    /// Sends the topics that the scan deferred.
     fn replay_deferred_topics(
         &mut self,
         session: SessionKey,
         cursor: &mut RetainedCursor,
         delivered_live: &DeliveredLive,
-    ) -> bool {
+    ) -> Step {
         let control = &*self.shared.control;
-        while self.replays.scan_budget > 0
-            && self.can_scan(session)
-            && let Some(topic) = cursor.deferred_topics.pop()
-        {
+        let mut can_continue = true;
+        while can_continue && let Some(topic) = cursor.deferred_topics.pop() {
             let pending_retained = &self.shared.pending_retained;
             if pending_retained.has_newer_pending(
                 &topic,
@@ -639,14 +718,19 @@ impl ReplayHandler<'_> {
                 if !delivered_live.contains_topic(&topic, cursor) {
                     cursor.deferred_topics.push(topic);
                     cursor.wait_for_seq = pending_retained.last_seq();
-                    return false;
+                    return Step::Advanced;
                 }
                 continue;
             }
+            let mut is_queue_full = false;
             control.view(&mut |view| {
                 let Some(retained) = view.retained(&topic) else {
                     return;
                 };
+                if !self.fits_queue(session, &topic, retained) {
+                    is_queue_full = true;
+                    return;
+                }
                 self.charge_size(retained);
                 if !cursor.is_delivered_by_log(retained)
                     && !delivered_live.covers(&topic, retained, cursor)
@@ -655,8 +739,13 @@ impl ReplayHandler<'_> {
                 }
             });
             self.replays.charge(1);
+            if is_queue_full {
+                cursor.deferred_topics.push(topic);
+                return Step::QueueFull;
+            }
+            can_continue = self.replays.scan_budget > 0 && self.can_scan(session);
         }
-        cursor.deferred_topics.is_empty()
+        Step::after_scan(cursor)
     }
 
     fn charge_size(&mut self, retained: &Retained) {
@@ -664,9 +753,14 @@ impl ReplayHandler<'_> {
             .charge(retained.message.bytes() / MESSAGE_BYTES_PER_TOPIC);
     }
 
-    /// Whether the session can take the next message that a scan finds.
+    /// Whether a step may continue with a further message.
     fn can_scan(&self, session: SessionKey) -> bool {
-        self.can_send_now(session) && self.window(session).is_none_or(ReplayWindow::has_room)
+        self.can_scan_within(session, QueueLimit::EMPTY)
+    }
+
+    /// Whether the session can take the next message that a scan finds.
+    fn can_scan_within(&self, session: SessionKey, limit: QueueLimit) -> bool {
+        self.can_send(session, limit) && self.window(session).is_none_or(ReplayWindow::has_room)
     }
 
     /// Whether the scan `key` must wait for the SUBACK of an earlier SUBSCRIBE.
@@ -679,14 +773,26 @@ impl ReplayHandler<'_> {
         self.sessions[session].persistent.as_ref()?.replay_window()
     }
 
-    /// Whether a message would be sent at once rather than queued.
-    fn can_send_now(&self, session: SessionKey) -> bool {
+    fn can_send(&self, session: SessionKey, limit: QueueLimit) -> bool {
         let entry = &self.sessions[session];
         let connection = entry.connection;
         let connection = connection.and_then(|key| self.connections.get(key));
         let has_output_space =
             connection.is_some_and(|connection| connection.pending_bytes() < MAX_OUTPUT_BYTES);
-        has_output_space && entry.session.queued_messages() == 0
+        let queued = entry.session.queued_messages();
+        let is_below_limit = queued < limit.messages && entry.session.queued_bytes() < limit.bytes;
+        has_output_space && (queued == 0 || is_below_limit)
+    }
+
+    /// A batch leaves half of the queue to live messages, because an overflow disconnects the
+    /// client. An empty queue takes a message of any size.
+    fn fits_queue(&self, session: SessionKey, topic: &TopicName, retained: &Retained) -> bool {
+        let limits = self.sessions.limits();
+        let state = &self.sessions[session].session;
+        let queued = state.queued_messages();
+        let bytes = state.queued_bytes() + topic.as_str().len() + retained.message.bytes();
+        queued == 0
+            || (queued < limits.max_queue_messages / 2 && bytes <= limits.max_queue_bytes / 2)
     }
 
     fn send_retained(
