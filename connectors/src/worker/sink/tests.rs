@@ -1537,3 +1537,87 @@ async fn refusal_counts_although_another_publisher_ends_the_turn() {
     assert_eq!(rig.status.lock().failures, 1);
     assert_eq!(rig.target.lock().outputs, 420);
 }
+
+/// A payload of 500 elements, with `item` at this index.
+fn array_with(item: &str, index: usize) -> &'static str {
+    let before = "1,".repeat(index);
+    let after = ",1".repeat(499 - index);
+    format!(r#"{{"all":[{before}"{item}"{after}]}}"#).leak()
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_output_costs_no_other_in_the_last_message_of_a_request() {
+    let rig = Rig::new(Setup {
+        batch_size: 100,
+        ..FOREACH
+    });
+    rig.publish(1, 1, array(100));
+    rig.publish(1, 1, array_with("bad", 10));
+    rig.run(rig.drain_within(60)).await;
+    assert_eq!(rig.shard().dead_letters.len(), 1);
+    assert_eq!(rig.target.lock().outputs, 599);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_output_withholds_no_earlier_one() {
+    const BYSTANDERS: usize = 90;
+    let rig = Rig::new(Setup {
+        batch_size: 100,
+        options: &[("max_backoff", "500ms")],
+        ..FOREACH
+    });
+    rig.publish(1, 1, array_with("failing", 99));
+    rig.run(async {
+        for _ in 0..BYSTANDERS {
+            wait(1).await;
+            rig.shard().append(1, array(1));
+        }
+        rig.drain_within(10).await;
+    })
+    .await;
+    assert_eq!(rig.shard().dead_letters.len(), 1);
+    assert_eq!(rig.target.lock().outputs, 99 + BYSTANDERS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn next_worker_restarts_a_long_array_only_if_its_outputs_change() {
+    let mut rig = Rig::new(FOREACH);
+    rig.publish(1, 1, array(100));
+    rig.run(wait(2)).await;
+    rig.setup.options = &[("password", "new"), ("timeout", "5s"), ("max_rate", "50")];
+    rig.run(rig.drain_within(25)).await;
+    assert_eq!(rig.target.lock().outputs, 100);
+
+    rig.setup.options = &[("table", "old")];
+    rig.publish(1, 1, array(100));
+    rig.run(wait(2)).await;
+    rig.setup.options = &[("table", "new")];
+    rig.target.lock().newest.clear();
+    rig.target.lock().outputs = 0;
+    rig.run(rig.drain_within(25)).await;
+    assert_eq!(rig.target.lock().outputs, 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_arrays_obey_the_max_rate_in_every_second() {
+    for batch_size in [1, 100] {
+        let rig = Rig::new(Setup {
+            batch_size,
+            options: &[("max_rate", "40")],
+            ..FOREACH
+        });
+        rig.publish(20, 20, array(40));
+        rig.run(async {
+            let mut before = 0;
+            for _ in 0..30 {
+                wait(1).await;
+                let outputs = rig.target.lock().outputs;
+                // The latency varies by a tenth of a second, and a chunk has up to ten outputs.
+                assert!(outputs - before <= 55, "{before} to {outputs}");
+                before = outputs;
+            }
+        })
+        .await;
+        assert_eq!(rig.target.lock().outputs, 800);
+    }
+}
