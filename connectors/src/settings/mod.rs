@@ -100,6 +100,31 @@ pub(crate) const COMMON_OPTIONS: &[OptionSpec] = &[
     escaping::ESCAPE,
 ];
 
+/// The options of sinks that cannot change where or how an output is written. The user name, the
+/// query and headers can: they may select a schema, a tenant or a bucket.
+const OUTPUT_NEUTRAL_OPTIONS: &[&str] = &[
+    PASSWORD.name,
+    TLS_CA.name,
+    TLS_CERT.name,
+    TLS_KEY.name,
+    ALLOW_V1_CERTIFICATES.name,
+    TIMEOUT.name,
+    MAX_BACKOFF.name,
+    BATCH_DELAY.name,
+    MAX_ATTEMPTS.name,
+    MAX_RATE.name,
+    "batch_size",
+    "compression",
+    "concurrency",
+    "max_inflight",
+    "oauth_ca",
+    "pipeline",
+    "reject_status",
+    "sasl",
+    "secret",
+    "sslmode",
+];
+
 /// The declaration of an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OptionSpec {
@@ -402,6 +427,27 @@ impl Settings {
     /// Whether a sink should finish its requests and start no more.
     pub fn is_stopping(&self) -> bool {
         self.context.stop.is_cancelled()
+    }
+
+    /// Covers whatever can change a sink's outputs, or where and how they are written.
+    pub(crate) fn output_hash(&self) -> u64 {
+        let url = &self.url;
+        let target = (
+            &url.scheme,
+            &url.username,
+            &url.hosts,
+            &url.path,
+            &url.query,
+        );
+        let mut hash = stable_hash(self.rule_hash, format!("{target:?}").as_bytes());
+        hash = stable_hash(hash, &[u8::from(self.spans_tenants)]);
+        for (name, value) in self.options.iter() {
+            if !OUTPUT_NEUTRAL_OPTIONS.contains(&name) {
+                hash = stable_hash(hash, name.as_bytes());
+                hash = stable_hash(hash, value.as_bytes());
+            }
+        }
+        hash
     }
 
     /// `None` if the option has neither a value nor a default.

@@ -15,13 +15,13 @@ use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::Timestamp;
 use quorate_model::message_log::FetchedMessage;
 use quorate_rules::{Context, Output, Rule, memory_bytes};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::births::Births;
 use super::effort::Effort;
 use super::outcomes::publisher;
 use super::reader::SinkReader;
-use super::scheduler::{Refusal, Response};
+use super::scheduler::{OutputPlan, Refusal, Response};
 use super::window::{LaneKey, Loaded, Unaccepted};
 use crate::contract::{Delivery, Fault, Outcome, SendError, Sink};
 use crate::kinds::passes_clears;
@@ -231,7 +231,7 @@ impl Tally {
             }
             Outcome::Invalid(reason) | Outcome::Rejected(reason) => {
                 if let Some(index) = element {
-                    *reason = format!("element {}: {reason}", index + 1);
+                    *reason = name_element(index, reason);
                 }
                 self.failure.get_or_insert(outcome);
             }
@@ -251,6 +251,10 @@ impl Tally {
         }
         Some(Outcome::Skipped)
     }
+}
+
+fn name_element(index: u32, reason: &str) -> String {
+    format!("element {}: {reason}", index + 1)
 }
 
 /// Deliveries that are sent together, each with the index of its message.
@@ -280,26 +284,31 @@ struct Attempt<'m> {
 }
 
 impl<'m> Attempt<'m> {
+    fn fans_out(&self) -> bool {
+        let edition = self.evaluator.settings.edition(self.messages[0].edition);
+        edition.rule.as_ref().is_some_and(Rule::is_foreach)
+    }
+
     /// Stops at the first error, so that no output overtakes one that has failed. [`Fault::Full`]
     /// stops only the refused lanes. A turn ends only after progress, and without an error.
     async fn run(
         &mut self,
         sink: &dyn Sink,
         limit: Duration,
-        outputs_per_turn: usize,
+        plan: &OutputPlan,
     ) -> Option<SendError> {
-        let edition = self.evaluator.settings.edition(self.messages[0].edition);
-        let fans_out = edition.rule.as_ref().is_some_and(Rule::is_foreach);
+        let fans_out = self.fans_out();
         let mut max_outputs = usize::MAX;
-        if self.tallies[0].failure.is_some() {
-            // Otherwise each turn in a run of bad outputs would bisect a whole chunk.
+        // Otherwise each turn in a run of bad outputs would bisect a whole chunk.
+        let follows_bad_output = self.tallies[0].failure.is_some();
+        if follows_bad_output || plan.seeks_failing_output {
             max_outputs = 1;
         }
         let mut rejected_chunks = 0;
         let mut elapsed = Duration::ZERO;
         let mut may_end_turn = false;
         loop {
-            let is_turn_over = elapsed >= TURN || self.sent >= outputs_per_turn;
+            let is_turn_over = elapsed >= TURN || self.sent >= plan.per_turn;
             if fans_out && may_end_turn && is_turn_over && self.has_unsent() {
                 return None;
             }
@@ -313,7 +322,7 @@ impl<'m> Attempt<'m> {
                 // A sink does not wait for its target if it can encode no output of a chunk.
                 self.evaluator.effort.proceed().await;
                 let of_sink = sink.limits();
-                limits.outputs = of_sink.messages.min(max_outputs).min(outputs_per_turn);
+                limits.outputs = of_sink.messages.min(max_outputs).min(plan.per_turn);
                 limits.per_publisher = of_sink.messages_per_publisher;
                 limits.bytes = MAX_CHUNK_BYTES;
             }
@@ -330,12 +339,20 @@ impl<'m> Attempt<'m> {
             let size = chunk.len();
             self.sent += size;
             let started = Instant::now();
+            if fans_out && let Some(rate) = &plan.rate {
+                let due = rate.reserve(size, started);
+                if due > started {
+                    sleep_until(due).await;
+                }
+            }
             let error = exchange(sink, &chunk, limit).await;
             elapsed += started.elapsed();
             may_end_turn = error.is_none();
-            let Some(error) = error else {
+            let Some(mut error) = error else {
                 self.settle(chunk);
-                max_outputs = max_outputs.saturating_mul(2);
+                if !plan.seeks_failing_output || self.tallies[0].has_progressed {
+                    max_outputs = max_outputs.saturating_mul(2);
+                }
                 continue;
             };
             if error.fault == Fault::Full {
@@ -355,6 +372,13 @@ impl<'m> Attempt<'m> {
                 && self.messages.len() == 1
                 && (has_accepted || rejected_chunks < MAX_FRUITLESS_CHUNKS);
             if !error.fault.blames_messages() || !may_isolate {
+                if plan.seeks_failing_output
+                    && matches!(error.fault, Fault::Ambiguous | Fault::Stalled)
+                    && let [(_, delivery)] = &chunk[..]
+                    && let Some(index) = delivery.element
+                {
+                    error.reason = name_element(index, &error.reason);
+                }
                 self.settle(chunk);
                 return Some(error);
             }
@@ -494,7 +518,7 @@ pub(super) async fn send(
     evaluator: Evaluator<'_>,
     messages: &mut [Loaded],
     limit: Duration,
-    outputs_per_turn: usize,
+    plan: OutputPlan,
 ) -> Response {
     let mut tallies = Vec::with_capacity(messages.len());
     for loaded in &mut *messages {
@@ -517,7 +541,10 @@ pub(super) async fn send(
         refused: BTreeSet::new(),
         refusal: None,
     };
-    let error = attempt.run(sink, limit, outputs_per_turn).await;
+    let error = attempt.run(sink, limit, &plan).await;
+    let is_rejected = error
+        .as_ref()
+        .is_some_and(|error| error.fault.blames_messages());
     let tallies = std::mem::take(&mut attempt.tallies);
     let mut rests = BTreeMap::new();
     for (loaded, tally) in messages.iter().zip(&tallies) {
@@ -535,7 +562,7 @@ pub(super) async fn send(
         outcomes: tallies.iter().map(Tally::outcome).collect(),
         error,
         has_progressed: tallies.iter().any(|tally| tally.has_progressed),
-        extra_outputs: attempt.sent.saturating_sub(messages.len()),
+        needs_isolation: is_rejected && attempt.fans_out() && messages.len() > 1,
     };
     drop(attempt);
     for (loaded, tally) in messages.iter_mut().zip(tallies) {

@@ -250,10 +250,10 @@ impl<'a> Driver<'a> {
             let evaluator = Evaluator::new(self.reader);
             let sink = self.sink;
             let limit = self.timeout;
-            let outputs = self.scheduler.outputs_per_turn();
+            let plan = self.scheduler.output_plan(&request);
             self.events.push(Box::pin(async move {
                 let messages = &mut request.messages;
-                let response = attempt::send(sink, evaluator, messages, limit, outputs).await;
+                let response = attempt::send(sink, evaluator, messages, limit, plan).await;
                 Event::Responded(id, request, Box::new(response))
             }));
         }
@@ -285,8 +285,8 @@ impl<'a> Driver<'a> {
 
     /// A rewind must send everything again, and a recovery can give the offset to another message.
     fn fingerprint(&self, message: &Loaded) -> u64 {
-        let rule = self.reader.settings.edition(message.edition).rule_hash;
-        let of_sink = stable_hash(rule, &rewinds(self.reader.object).to_le_bytes());
+        let outputs = self.reader.settings.edition(message.edition).output_hash();
+        let of_sink = stable_hash(outputs, &rewinds(self.reader.object).to_le_bytes());
         let of_time = stable_hash(of_sink, &message.time.get().to_le_bytes());
         stable_hash(of_time, &message.body)
     }

@@ -47,6 +47,8 @@ const MIN_STRIKES_ELSEWHERE: u32 = 8;
 /// The target may fail only this node's requests, so other partitions count only until there have
 /// been this many dead letters without a success.
 const MAX_VERDICTS_ELSEWHERE: u32 = 8;
+/// The failures without progress after which a retry looks for a failing output.
+const SEARCH_FAILURES: u32 = 2;
 const PROVEN_SLOTS: usize = 2_048;
 
 /// Ascends in the order in which attempts start. The default precedes all.
@@ -369,6 +371,13 @@ impl Health {
     fn needed_strikes(&self) -> u32 {
         let for_flakiness = FALSE_VERDICT_RATE.log(self.flakiness.min(MAX_FLAKINESS));
         self.max_attempts.max(for_flakiness.ceil() as u32)
+    }
+
+    /// Whether one output may cause the failures of a request. This holds before a message has enough
+    /// strikes for a verdict.
+    pub(super) fn suspects_output(&self, history: History) -> bool {
+        let is_ambiguous = matches!(history.fault, Some(Fault::Ambiguous | Fault::Stalled));
+        is_ambiguous && history.failures >= SEARCH_FAILURES.min(self.max_attempts - 1)
     }
 
     /// Whether a message that has failed by itself is to become a dead letter.

@@ -6,6 +6,7 @@
 //! - `births`: the Sparkplug births that name the metrics of messages.
 //! - `effort`: how workers and publishers share the time that rules take.
 //! - `allowance`: the rate at which a client, or a sender, may cause work.
+//! - `rate`: the `max_rate` that concurrent attempts share under `FOREACH`.
 //! - `scheduler`: what to send next, and what follows from a response.
 //! - `outcomes`: what the next checkpoint commits.
 //! - `window`: the unsettled messages, by publisher.
@@ -23,6 +24,7 @@ mod intake;
 mod lookahead;
 mod outcomes;
 mod pacer;
+mod rate;
 mod reader;
 mod ready;
 mod scheduler;

@@ -1,6 +1,7 @@
 //! Decides which request a sink makes next, and what follows from each response. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::{ObjectId, Offset};
@@ -9,6 +10,7 @@ use tokio::time::Instant;
 use super::concurrency::{Concurrency, Load, Room};
 use super::health::{AttemptId, BypassLimits, Health, History};
 use super::pacer::{Admission, LanePacer, Pacer};
+use super::rate::{OutputRate, RATE_SLACK};
 use super::window::{Demand, HeldAs, LaneKey, Loaded, Pace, Probe, SenderKey, Window};
 use crate::contract::{Fault, Limits, Outcome, SendError};
 use crate::settings::{BATCH_DELAY, InvalidSetting, MAX_BACKOFF, Settings};
@@ -26,8 +28,6 @@ const DETACH_FAILURES: u32 = 5;
 const HURRIED_BACKOFF: Duration = Duration::from_millis(250);
 /// A sink with a `max_rate` spreads each second's messages over at least this many requests.
 const PACED_REQUESTS_PER_SECOND: usize = 4;
-/// How much of the time that a timer was late a paced sink makes up for.
-const RATE_SLACK: Duration = Duration::from_millis(5);
 /// A target that has been down for this long is given a low concurrency again.
 const RESTART_AFTER: Duration = Duration::from_secs(2);
 /// A lane whose failed messages are removed rests only while fewer do. It may be empty, and empty
@@ -59,6 +59,14 @@ struct Flight {
     removed: BTreeSet<Offset>,
 }
 
+/// How an attempt sends the outputs of `FOREACH`.
+pub(super) struct OutputPlan {
+    pub(super) per_turn: usize,
+    pub(super) rate: Option<Arc<OutputRate>>,
+    /// The first chunk has one output, so that those before a failing one get through.
+    pub(super) seeks_failing_output: bool,
+}
+
 /// What has become of an attempt.
 pub(super) struct Response {
     /// For each message of the request. `None` if it has failed with `error`, or, without one, if
@@ -69,8 +77,8 @@ pub(super) struct Response {
     pub(super) refusal: Option<Refusal>,
     /// The target has accepted an output for the first time, even if its message is not delivered.
     pub(super) has_progressed: bool,
-    /// How many more outputs were sent than the request has messages.
-    pub(super) extra_outputs: usize,
+    /// `error` blames outputs of `FOREACH`, which only a request of one message can isolate.
+    pub(super) needs_isolation: bool,
     /// Until when the lanes rest that are paced, or whose messages have wasted much work.
     pub(super) rests: BTreeMap<LaneKey, Instant>,
 }
@@ -129,6 +137,7 @@ pub(super) struct Scheduler {
     max_backoff: Duration,
     /// In messages per second.
     max_rate: Option<usize>,
+    output_rate: Option<Arc<OutputRate>>,
     /// The latest that is known of the counts of all partitions.
     deliveries: BTreeMap<ObjectId, u64>,
     /// The partition gets no new messages.
@@ -221,6 +230,7 @@ impl Response {
 
 impl Scheduler {
     pub(super) fn new(settings: &Settings, now: Instant) -> Result<Self, InvalidSetting> {
+        let max_rate = settings.max_rate()?;
         Ok(Self {
             window: Window::default(),
             health: Health::new(settings.max_attempts()?),
@@ -242,7 +252,8 @@ impl Scheduler {
             next_partial: now,
             batch_delay: settings.duration(BATCH_DELAY)?,
             max_backoff: settings.duration(MAX_BACKOFF)?,
-            max_rate: settings.max_rate()?,
+            max_rate,
+            output_rate: max_rate.map(|rate| Arc::new(OutputRate::new(rate, now))),
             deliveries: BTreeMap::new(),
             is_closed: settings.context.share.is_closed,
         })
@@ -262,8 +273,16 @@ impl Scheduler {
         self.health.continue_outage(duration);
     }
 
+    pub(super) fn output_plan(&self, request: &Request) -> OutputPlan {
+        OutputPlan {
+            per_turn: self.outputs_per_turn(),
+            rate: self.output_rate.clone(),
+            seeks_failing_output: self.health.suspects_output(request.history),
+        }
+    }
+
     /// How many outputs `max_rate` allows one attempt.
-    pub(super) fn outputs_per_turn(&self) -> usize {
+    fn outputs_per_turn(&self) -> usize {
         self.max_rate
             .map_or(usize::MAX, |rate| rate.div_ceil(PACED_REQUESTS_PER_SECOND))
     }
@@ -365,7 +384,10 @@ impl Scheduler {
         if self.window.is_empty() || room == Room::Full {
             return Next::Wait;
         }
-        let allowed = self.next_send.max(self.health.next_probe().unwrap_or(now));
+        let mut allowed = self.next_send.max(self.health.next_probe().unwrap_or(now));
+        if let Some(rate) = &self.output_rate {
+            allowed = allowed.max(rate.reserved_until());
+        }
         if allowed > now {
             return Next::WaitUntil(allowed);
         }
@@ -532,7 +554,6 @@ impl Scheduler {
         let unsent =
             unsent.filter(|outcome| !matches!(outcome, Outcome::Delivered | Outcome::Rejected(_)));
         self.next_send -= self.time_at_max_rate(unsent.count());
-        self.next_send += self.time_at_max_rate(response.extra_outputs);
         if let Some(bypass) = request.bypass.take() {
             if !response.has_delivered() {
                 return self.on_bypass_failed(attempt, request, bypass, &response, &removed, now);
@@ -568,6 +589,15 @@ impl Scheduler {
         };
         request.messages = self.settle_all(request.messages, response.outcomes, &response.rests);
         if request.messages.is_empty() {
+            return None;
+        }
+        if response.needs_isolation && request.messages.len() == 1 {
+            // A verdict now would withhold the message's good outputs.
+            let since = request.history.first.unwrap_or(attempt);
+            let allowed = now + error.retry_after;
+            if let Some(request) = self.prune(request, &removed, allowed, allowed) {
+                self.split(request, since);
+            }
             return None;
         }
         self.on_failure(attempt, request, error, &removed, random, now)
