@@ -1,5 +1,6 @@
 //! `spb_decode`, aliases and topics. `pysparkplug` wrote the fixtures.
 
+use std::cell::Cell;
 use std::io::Write;
 
 use flate2::write::ZlibEncoder;
@@ -140,6 +141,41 @@ fn compressed_payload_cannot_exceed_the_budget() {
     for body in [deflate(&large), empty] {
         assert_contains(&run("m", &envelope(&body), None), "exceeds its budget");
     }
+}
+
+#[test]
+fn thousands_of_similar_metrics_fit_the_budget_when_compressed() {
+    let mut birth = Vec::new();
+    let mut data = Vec::new();
+    for alias in 1..=3_000 {
+        let name = format!("Plant/Area1/Line2/Alarms/Alarm{alias}");
+        birth.extend(metric(&name, &[(2, alias), (4, 11)]));
+        data.extend(metric("", &[(2, alias), (3, 1_700_000_000_000), (14, 0)]));
+    }
+    let aliases = Aliases::from_birth(&birth).unwrap();
+    let body = "topic, m.timestamp AS time, m.name AS name, m.alias AS alias, m.type AS type,
+        m.value AS value, CASE WHEN is_num(m.value) THEN m.value END AS number,
+        nth(1, split(topic, '/')) AS group_id, nth(2, split(topic, '/')) AS node_id,
+        nth(2, split(topic, '/')) AS device_id, nth(1, split(topic, '/')) AS message_type";
+    let rows = run(body, &envelope(&deflate(&data)), Some(&aliases));
+    assert_contains(&rows, "Alarm3000");
+}
+
+#[test]
+fn compression_raises_the_budget_only_once_and_by_a_bounded_factor() {
+    let mut plain = Vec::new();
+    put_bytes(5, &vec![0; 20_000], &mut plain);
+    let payload = envelope(&deflate(&plain));
+    let sql = "SELECT spb_decode(payload) AS a, spb_decode(payload) AS b,
+        pad('', 1000000000) AS c FROM 't'";
+    let work = Cell::new(0);
+    let context = Context {
+        work: Some(&work),
+        ..Context::default()
+    };
+    assert_contains(&outputs(sql, &payload, context), "uncompressed");
+    let usual = (64 + 1024) * payload.len();
+    assert!((2 * usual..9 * usual).contains(&work.get()), "{work:?}");
 }
 
 #[test]

@@ -1335,6 +1335,24 @@ async fn outputs_that_cannot_be_encoded_do_not_occupy_the_thread() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn request_applies_the_rule_to_few_payloads_that_exceed_the_budget() {
+    let rule = Some(r#"FOREACH payload.all DO pad('', item) AS text FROM "t""#);
+    let rig = Rig::new(Setup { rule, ..BATCHED });
+    rig.publish(1, 50, padded(r#"{"all":[1000000000]}"#, 8_000));
+    rig.run(async {
+        let mut failures = 0;
+        while failures < 50 {
+            sleep(LATENCY).await;
+            let before = std::mem::replace(&mut failures, rig.status.lock().rule_failures);
+            assert!(failures - before <= 10, "from {before} to {failures}");
+        }
+        rig.drain_within(10).await;
+    })
+    .await;
+    assert_eq!(rig.totals(), (0, 50));
+}
+
+#[tokio::test(start_paused = true)]
 async fn large_message_with_many_outputs_needs_few_requests() {
     let rig = Rig::new(Setup {
         batch_size: 2_000,
