@@ -12,6 +12,11 @@ const INPUT_FACTOR: usize = 64;
 /// A reading of a few bytes, once decoded and named, becomes an output of about a kilobyte.
 const BATCH_FACTOR: usize = 1024;
 const MAX_BATCH_BYTES: usize = 16 * 1024 * 1024;
+/// How many times its size a compressed payload can count for. A metric that resembles its
+/// predecessor is compressed to about two bytes, and its row costs about three kilobytes.
+const MAX_EXPANSION: usize = 8;
+/// The most that decompression adds to the size of the input.
+const MAX_EXPANSION_BYTES: usize = 256 * 1024;
 /// Cloning, serializing and dropping a value all recurse this deep.
 const MAX_VALUE_DEPTH: usize = 128;
 /// The cost of one array element, object key or object value, without its contents.
@@ -23,25 +28,52 @@ pub(crate) const NODE_BYTES: usize = 32;
 /// the serialized output. Constant work per expression is free, because the length of the rule
 /// bounds it. The only loop is `FOREACH`, which pays for the length of its body at each element.
 pub(crate) struct Budget {
+    /// At most `limit`.
     remaining: Cell<usize>,
+    limit: Cell<usize>,
+    input_bytes: usize,
+    /// Selects the remedy that the error names.
+    is_compressed: Cell<bool>,
 }
 
 impl Budget {
     pub(crate) fn new(inputs: &[&Value<'_>]) -> Self {
         let input_bytes: usize = inputs.iter().map(|input| size(input, 1)).sum();
-        let allowance = input_bytes.saturating_mul(INPUT_FACTOR);
-        Self {
-            remaining: Cell::new(allowance.saturating_add(BASE_BYTES)),
-        }
+        Self::with_limit(input_bytes, usual_limit(input_bytes))
     }
 
     /// The larger budget of a rule that has `FOREACH` or decodes a binary format.
     pub(crate) fn for_batch(input: &Value<'_>) -> Self {
-        let extra = size(input, 1).saturating_mul(BATCH_FACTOR);
-        let usual = Self::new(&[input]).remaining.get();
+        let input_bytes = size(input, 1);
+        Self::with_limit(input_bytes, batch_limit(input_bytes))
+    }
+
+    const fn with_limit(input_bytes: usize, limit: usize) -> Self {
         Self {
-            remaining: Cell::new(usual.saturating_add(extra.min(MAX_BATCH_BYTES))),
+            remaining: Cell::new(limit),
+            limit: Cell::new(limit),
+            input_bytes,
+            is_compressed: Cell::new(false),
         }
+    }
+
+    pub(crate) fn note_compression(&self) {
+        self.is_compressed.set(true);
+    }
+
+    /// Raises the limit towards that of the uncompressed message. Several calls do not add up.
+    pub(crate) fn expand(&self, compressed_bytes: usize, plain_bytes: usize) {
+        let counted = plain_bytes.min(compressed_bytes.saturating_mul(MAX_EXPANSION));
+        let added = counted.saturating_sub(compressed_bytes);
+        let limit = batch_limit(self.input_bytes + added.min(MAX_EXPANSION_BYTES));
+        if limit > self.limit.get() {
+            self.remaining.set(limit - self.spent());
+            self.limit.set(limit);
+        }
+    }
+
+    pub(crate) const fn spent(&self) -> usize {
+        self.limit.get() - self.remaining.get()
     }
 
     pub(crate) const fn remaining(&self) -> usize {
@@ -52,9 +84,20 @@ impl Budget {
         let remaining = self.remaining.get().checked_sub(bytes);
         self.remaining.set(remaining.unwrap_or(0));
         if remaining.is_none() {
-            return Err(exceeded());
+            return Err(self.exceeded());
         }
         Ok(())
+    }
+
+    fn exceeded(&self) -> EvalError {
+        let remedy = if self.is_compressed.get() {
+            "publish the payload uncompressed, or with fewer metrics"
+        } else {
+            "simplify the rule, or publish fewer values in each message"
+        };
+        EvalError::new(format!(
+            "the evaluation exceeds its budget of memory and work; {remedy}"
+        ))
     }
 
     pub(crate) fn charge_each(&self, count: usize, bytes: usize) -> EvalResult<()> {
@@ -128,7 +171,7 @@ impl Budget {
     pub(crate) fn write_json(&self, value: &Value<'_>, out: &mut Vec<u8>) -> EvalResult<()> {
         self.charge(1)?;
         let writer = ChargedWriter { budget: self, out };
-        serde_json::to_writer(writer, value).map_err(|_| exceeded())
+        serde_json::to_writer(writer, value).map_err(|_| self.exceeded())
     }
 
     pub(crate) fn write_plain(&self, value: &Value<'_>, out: &mut Vec<u8>) -> EvalResult<()> {
@@ -161,8 +204,14 @@ impl io::Write for ChargedWriter<'_> {
     }
 }
 
-fn exceeded() -> EvalError {
-    EvalError::new("the evaluation exceeds its budget of memory and work")
+const fn usual_limit(input_bytes: usize) -> usize {
+    let allowance = input_bytes.saturating_mul(INPUT_FACTOR);
+    allowance.saturating_add(BASE_BYTES)
+}
+
+fn batch_limit(input_bytes: usize) -> usize {
+    let extra = input_bytes.saturating_mul(BATCH_FACTOR);
+    usual_limit(input_bytes).saturating_add(extra.min(MAX_BATCH_BYTES))
 }
 
 /// Estimates the memory that `value` occupies, as if it borrowed nothing.

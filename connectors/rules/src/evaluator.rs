@@ -60,7 +60,6 @@ pub(crate) fn run<'a>(
         aliases: &[],
         element: None,
     };
-    let allowance = budget.remaining();
     let result = match extent {
         Extent::Whole => evaluator.statement(statement),
         Extent::WithoutPayload => evaluator.statement_without_payload(statement),
@@ -72,7 +71,7 @@ pub(crate) fn run<'a>(
         Ok(outputs)
     });
     if let Some(work) = context.work {
-        work.set(allowance - budget.remaining());
+        work.set(budget.spent());
     }
     result
 }

@@ -57,12 +57,16 @@ impl<'a> Envelope<'a> {
     /// Decompresses the payload with a budget of its own, and also returns how much it has used.
     pub fn open(self) -> (Result<Vec<u8>, EvalError>, usize) {
         let budget = Budget::for_batch(&Value::Bytes(Cow::Borrowed(self.body)));
-        let before = budget.remaining();
         let payload = self.open_within(&budget);
-        (payload, before - budget.remaining())
+        (payload, budget.spent())
+    }
+
+    pub(super) const fn compressed_bytes(self) -> usize {
+        self.body.len()
     }
 
     pub(super) fn open_within(self, budget: &Budget) -> EvalResult<Vec<u8>> {
+        budget.note_compression();
         budget.charge(self.body.len())?;
         let payload = match self.body.strip_prefix(&GZIP_START) {
             Some(rest) => gunzip(rest, budget)?,

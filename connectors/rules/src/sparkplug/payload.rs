@@ -12,10 +12,15 @@ use crate::path;
 use crate::protobuf;
 use crate::value::{MISSING, Value};
 
-/// Decodes a payload as `spb_decode` does, with a budget of its own.
+/// Decodes a payload as `spb_decode` does, with a budget of its own that decompression does not
+/// raise.
 pub fn decode<'a>(payload: &'a [u8], aliases: Option<&Aliases>) -> Result<Value<'a>, EvalError> {
     let budget = Budget::for_batch(&Value::Bytes(Cow::Borrowed(payload)));
-    decode_within(payload, aliases, &budget)
+    let Some(envelope) = Envelope::parse(payload) else {
+        return decode_plain(payload, aliases, &budget);
+    };
+    let plain = envelope.open_within(&budget)?;
+    decode_plain(&plain, aliases, &budget).map(Value::into_static)
 }
 
 pub(crate) fn decode_within<'a>(
@@ -27,6 +32,8 @@ pub(crate) fn decode_within<'a>(
         return decode_plain(payload, aliases, budget);
     };
     let plain = envelope.open_within(budget)?;
+    // Only now, so that a decompression bomb gains nothing.
+    budget.expand(envelope.compressed_bytes(), plain.len());
     decode_plain(&plain, aliases, budget).map(Value::into_static)
 }
 

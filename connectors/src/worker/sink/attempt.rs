@@ -281,6 +281,8 @@ struct Attempt<'m> {
     refused: BTreeSet<LaneKey>,
     /// Why the latest of them was refused, unless that has become the attempt's error.
     refusal: Option<SendError>,
+    /// The lanes whose messages have wasted too much work. Their further ones get no outcome.
+    suspended: BTreeSet<LaneKey>,
 }
 
 impl<'m> Attempt<'m> {
@@ -425,6 +427,10 @@ impl<'m> Attempt<'m> {
                 continue;
             }
             if index == self.queues.len() {
+                if self.suspended.contains(&loaded.lane) {
+                    self.queues.push(VecDeque::new());
+                    continue;
+                }
                 self.evaluator.effort.proceed().await;
                 self.evaluate(index);
             }
@@ -457,6 +463,11 @@ impl<'m> Attempt<'m> {
                 .prepare(message, &loaded.stored(), loaded.edition),
             None => Err(Outcome::Invalid("the stored message is malformed".into())),
         };
+        if matches!(prepared, Err(Outcome::RuleFailed(_)))
+            && self.evaluator.effort.is_suspended(loaded.lane)
+        {
+            self.suspended.insert(loaded.lane);
+        }
         let tally = &mut self.tallies[index];
         let mut queue = VecDeque::new();
         match prepared {
@@ -540,6 +551,7 @@ pub(super) async fn send(
         sent: 0,
         refused: BTreeSet::new(),
         refusal: None,
+        suspended: BTreeSet::new(),
     };
     let error = attempt.run(sink, limit, &plan).await;
     let is_rejected = error

@@ -129,6 +129,12 @@ impl Effort {
         (until > Instant::now()).then_some(until)
     }
 
+    /// Whether the publisher has wasted so much work that even a running request leaves it out.
+    pub(super) fn is_suspended(&self, publisher: LaneKey) -> bool {
+        let until = self.rest_of(publisher);
+        until.is_some_and(|until| until > Instant::now() + MAX_REST / 2)
+    }
+
     fn is_spent(&self) -> bool {
         self.spent.load(Ordering::Relaxed) >= SLICE
     }
