@@ -220,6 +220,24 @@ mod tests {
     }
 
     #[test]
+    fn copy_of_a_replicant_is_refused_and_keeps_no_address() {
+        let directory = PeerDirectory::default();
+        let register = |incarnation, address| {
+            directory.register_hello(&Hello {
+                roles: Roles::Replicant,
+                ..hello(incarnation, address)
+            })
+        };
+        register(1, "original:1").unwrap();
+        let result = register(1, "copy:1");
+        assert_matches!(result, Err(Refusal::StaleIncarnation { .. }));
+        assert_eq!(addresses(&directory), ["original:1"]);
+        directory.add_address(NODE, String::from("discovered:1"));
+        register(1, "original:1").unwrap();
+        register(2, "moved:1").unwrap();
+    }
+
+    #[test]
     fn discovered_addresses_are_bounded_and_replaced_by_a_handshake() {
         let directory = PeerDirectory::default();
         directory.add_address(NODE, String::from("unknown:1"));

@@ -40,6 +40,37 @@ fn wait_for_members(node: &Node, count: usize) {
     wait_for_value("the member count", Ok(count), || node.member_count());
 }
 
+/// Its broker's offsets would make it skip the other cluster's messages.
+#[test]
+fn removed_replicant_enters_another_cluster_only_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    reserve_nodes(3);
+    let mut core = new_core(dir.path(), "core1").started();
+    let mut other = new_core(dir.path(), "other1");
+    let seeds = [core.core_address(), other.core_address()];
+    let mut replicant = new_replicant(dir.path(), "rep1").with(static_discovery(&seeds));
+    replicant.start();
+    replicant.wait_ready();
+    replicant.pause();
+    other.start_as_member();
+    wait_for_value("the member count", Ok(1), || {
+        core.cli(&format!("cluster force-leave {} -y", replicant.name));
+        core.member_count()
+    });
+    core.kill();
+    let secret = "node.replicant_secret=a secret that rep1 lacks";
+    core.settings.push(secret.to_owned());
+    core.start_as_member();
+    replicant.resume();
+    replicant.wait_for_log("but this node has run in cluster");
+    assert_eq!(other.member_count(), Ok(1));
+
+    replicant.kill();
+    replicant.start();
+    replicant.wait_ready();
+    assert_eq!(other.member_count(), Ok(2));
+}
+
 #[test]
 fn leaving_disables_discovery_until_reenabled() {
     let dir = tempfile::tempdir().unwrap();

@@ -334,7 +334,9 @@ fn replicant_of_the_original_cluster_cannot_join_the_restored_one() {
     replicant.wait_for_http("/readyz", &["not ready"]);
     replicant.kill();
     replicant.start();
-    replicant.wait_for_detail(&["cluster"]);
+    let remedy = "empty its data directory";
+    replicant.wait_for_http("/readyz?verbose", &["[-] view", remedy]);
+    replicant.wait_for_detail(&["cluster", remedy]);
     assert_eq!(core.member_count(), Ok(1));
 }
 

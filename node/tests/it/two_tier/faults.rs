@@ -2,6 +2,7 @@
 
 use std::net::UdpSocket;
 use std::num::NonZeroU16;
+use std::process::Command;
 use std::time::Duration;
 
 use quorate_model::retained::QoS;
@@ -11,9 +12,9 @@ use quorate_mqtt::version::Version;
 
 use super::shim::Shim;
 use crate::support::assertions::assert_contains;
-use crate::support::client::{Client, connect_v5};
+use crate::support::client::{Client, connect_v5, message};
 use crate::support::cluster::Cluster;
-use crate::support::load::reserve_cpu_if_full;
+use crate::support::load::{reserve_cpu_if_full, reserve_nodes};
 use crate::support::mqtt::{qos1_packet, subscribed};
 use crate::support::node::Node;
 use crate::support::wait::{ensure, holds_for, wait_for_value, wait_until};
@@ -56,6 +57,42 @@ fn replicant_that_lost_its_data_directory_is_listed_once() {
         let listings = status.nodes.iter().filter(|node| node.name == *name);
         ensure(listings.count() == 1, &status)
     });
+}
+
+/// Like a cloned VM image. Both copies start with the same incarnation.
+#[test]
+fn copy_of_a_running_replicant_exits_and_does_not_displace_it() {
+    let dir = tempfile::tempdir().unwrap();
+    reserve_nodes(4);
+    let mut cluster = Cluster::start(dir.path(), 1, 1);
+    let mut copies = ["moved", "same"].map(|name| cluster.new_replicant(dir.path(), name));
+    let original = &mut cluster.replicants[0];
+    // A copy that advertises the original's address passes the handshake.
+    let advertise = format!("transport.advertise=127.0.0.1:{}", original.transport_port);
+    copies[1].settings.push(advertise);
+    original.terminate();
+    for copy in &mut copies {
+        copy.name.clone_from(&original.name);
+        let mut cp = Command::new("cp");
+        cp.arg("-a").arg(&original.dir).arg(&copy.dir);
+        assert!(cp.status().unwrap().success());
+    }
+    original.start();
+    original.wait_ready();
+
+    for copy in &mut copies {
+        copy.start();
+        copy.wait_for_log("another process is running as this replicant");
+        copy.wait_for_exit();
+        // A supervisor would restart it.
+        copy.start();
+        copy.wait_for_detail(&["belongs to node"]);
+    }
+    original.wait_ready();
+    let mut subscriber = subscribed(original.mqtt_address(), "subscriber", "t");
+    let mut publisher = connect_v5(original.mqtt_address(), "publisher");
+    publisher.publish(&message("t", QoS::AtLeastOnce, b"kept"));
+    subscriber.expect_message("t", b"kept");
 }
 
 /// Pauses a replicant and floods its subscriber. Every publish is acknowledged, the subscriber is
