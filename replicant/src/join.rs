@@ -1,13 +1,14 @@
 //! Joins a replicant to the cluster: asks each known core in turn for admission.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::member::Roles;
+use quorate_model::ids::ClusterId;
 use quorate_transport::admission::{
     AdmissionClient, AdmissionError, AdmissionRefusal, Applicant, ProbeError, ProbeRefusal, Prober,
     join_targets,
@@ -35,6 +36,15 @@ pub enum JoinError {
         found: ClusterName,
         configured: ClusterName,
     },
+    #[error(
+        "{core} belongs to cluster {found}, but this node has run in cluster {expected}; to move \
+         it there, stop it, empty its data directory and start it again"
+    )]
+    OtherCluster {
+        core: String,
+        found: ClusterId,
+        expected: ClusterId,
+    },
     #[error("no core has been discovered yet")]
     NoCore,
 }
@@ -45,7 +55,7 @@ impl JoinError {
         match self {
             Self::Admission(error) => error.is_transient(),
             Self::NoCore => true,
-            Self::ClusterMismatch { .. } => false,
+            Self::ClusterMismatch { .. } | Self::OtherCluster { .. } => false,
         }
     }
 }
@@ -54,6 +64,9 @@ pub(crate) struct Joiner {
     settings: Arc<ReplicantSettings>,
     platform: Arc<dyn Platform>,
     identity: Arc<IdentityStore>,
+    /// The first cluster of which this process was a member. It outlasts a removal, as the broker
+    /// does, whose offsets and revisions would be wrong in any other cluster.
+    cluster: OnceLock<ClusterId>,
     last_error: Mutex<Option<JoinError>>,
 }
 
@@ -67,8 +80,14 @@ impl Joiner {
             settings,
             platform,
             identity,
+            cluster: OnceLock::new(),
             last_error: Mutex::default(),
         }
+    }
+
+    /// Restricts all later joins to `cluster`.
+    pub(crate) fn stay_in(&self, cluster: ClusterId) {
+        self.cluster.get_or_init(|| cluster);
     }
 
     /// Why the latest attempt failed, if it did.
@@ -116,8 +135,7 @@ impl Joiner {
     async fn request_admission(&self, attempt_number: usize) -> Result<Membership, JoinError> {
         let settings = &self.settings;
         let identity = self.identity.get();
-        // A node that was admitted before also tries the cores that it knew then, and expects the
-        // same cluster.
+        // A node that was admitted before also tries the cores that it knew then.
         let stored = identity.membership.as_ref();
         let cores = stored.map_or(&[][..], |membership| &membership.cores);
         let discovered = settings
@@ -148,21 +166,31 @@ impl Joiner {
             candidate: &candidate,
             key: &identity.key,
             own_id: Some(identity.node),
-            expected_cluster: stored.map(|membership| membership.cluster),
+            // Checked below, for an error that names the remedy.
+            expected_cluster: None,
             now: self.platform.now(),
         };
         let addresses = target.addresses.clone();
         let client = AdmissionClient::connect(applicant, target, socket).await?;
-        let cluster_name = match client.list_cores().await {
-            Ok(listing) => listing.cluster_name,
+        let listing = match client.list_cores().await {
+            Ok(listing) => listing,
             Err(error) => return Err(self.diagnose(error, &addresses).await),
         };
-        // Check the name before admission, so that the wrong cluster does not gain a member.
-        if cluster_name != settings.cluster_name {
+        // Check the name and ID before admission, so that the wrong cluster does not gain a member.
+        if listing.cluster_name != settings.cluster_name {
             return Err(JoinError::ClusterMismatch {
                 core,
-                found: cluster_name,
+                found: listing.cluster_name,
                 configured: settings.cluster_name.clone(),
+            });
+        }
+        if let Some(&expected) = self.cluster.get()
+            && listing.cluster != expected
+        {
+            return Err(JoinError::OtherCluster {
+                core,
+                found: listing.cluster,
+                expected,
             });
         }
         let admission = client.request_admission().await?;

@@ -28,7 +28,7 @@ use crate::identity_store::IdentityStore;
 use crate::join::Joiner;
 use crate::platform::{DiskError, Platform};
 use crate::readiness::{Readiness, Stage, StageEvent};
-use crate::registration::Registration;
+use crate::registration::{Registration, RegistrationEnd};
 use crate::replication::Replication;
 use crate::services::Services;
 use crate::settings::ReplicantSettings;
@@ -49,8 +49,15 @@ const READINESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const READY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const SAVE_CORES_INTERVAL: Duration = Duration::from_secs(2);
 
+const DUPLICATE: &str = "another process is running as this replicant, because its data directory \
+    was copied, as with a cloned VM image; give this node a node.name of its own, and start it with \
+    an empty data directory";
+
 enum MembershipEnd {
     Removed,
+    /// Another process has this node's ID and incarnation. The cluster would take the writes of one
+    /// for retries of the other.
+    Duplicate,
     Failed(String),
 }
 
@@ -101,8 +108,11 @@ impl Lifecycle {
                     membership
                 }
             };
-            if let MembershipEnd::Failed(reason) = self.run_member(&membership).await {
-                return reason;
+            self.joiner.stay_in(membership.cluster);
+            match self.run_member(&membership).await {
+                MembershipEnd::Removed => {}
+                MembershipEnd::Duplicate => return self.give_up_identity().await,
+                MembershipEnd::Failed(reason) => return reason,
             }
             self.disconnect().await;
             tracing::warn!("removed from the cluster; trying to join again with a new node ID");
@@ -111,6 +121,16 @@ impl Lifecycle {
             if let Err(error) = self.identity.reset() {
                 return error.to_string();
             }
+        }
+    }
+
+    /// Leaves the node ID to the other process, and returns the fatal error. Otherwise a restart
+    /// would supersede that process, and the two would displace each other in turn.
+    async fn give_up_identity(&self) -> String {
+        self.disconnect().await;
+        match self.identity.reset() {
+            Ok(()) => DUPLICATE.to_owned(),
+            Err(error) => format!("{DUPLICATE}; {error}"),
         }
     }
 
@@ -145,7 +165,10 @@ impl Lifecycle {
             biased;
             end = wait_for_eviction(&transport) => return end,
             error = replication.run() => return MembershipEnd::Failed(error.to_string()),
-            Err(error) = self.registration.run(&transport) => error,
+            end = self.registration.run(&transport) => match end {
+                RegistrationEnd::Duplicate => return MembershipEnd::Duplicate,
+                RegistrationEnd::Disk(error) => error,
+            },
             never = monitor_readiness(&self.status, &self.clock) => never,
             Err(error) = persist_cores(&self.identity, &self.view) => error,
             Err(error) = renewal.run() => error,
@@ -214,6 +237,9 @@ async fn wait_for_eviction(transport: &Transport) -> MembershipEnd {
     let evicted = eviction.wait_for(Option::is_some).await;
     match evicted.ok().and_then(|eviction| eviction.clone()) {
         Some(Refusal::Removed { .. }) => MembershipEnd::Removed,
+        Some(Refusal::StaleIncarnation { found, latest }) if found == latest => {
+            MembershipEnd::Duplicate
+        }
         Some(refusal) => MembershipEnd::Failed(format!(
             "a newer incarnation of this node has started: {refusal}; its data directory was \
              copied, or restored to an older state"

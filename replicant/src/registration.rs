@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use quorate_model::cluster::member::Member;
 use quorate_model::cluster::profile::Profile;
 use quorate_model::ids::{Incarnation, Origin, Revision};
 use quorate_model::state::command::Command;
@@ -25,6 +26,13 @@ use crate::view::View;
 
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 const PROFILE_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+pub(crate) enum RegistrationEnd {
+    /// Another process has registered this node's incarnation.
+    Duplicate,
+    /// The identity cannot be saved.
+    Disk(DiskError),
+}
 
 pub(crate) struct Registration {
     settings: Arc<ReplicantSettings>,
@@ -54,13 +62,40 @@ impl Registration {
         }
     }
 
-    /// Keeps the node registered. Returns only if the identity cannot be saved.
-    pub(crate) async fn run(&self, transport: &Transport) -> Result<(), DiskError> {
+    /// Keeps the node registered until that has become impossible.
+    pub(crate) async fn run(&self, transport: &Transport) -> RegistrationEnd {
         // Wait for a valid view before registering. Once this node is up, every SUBACK in the
         // cluster waits until this node has applied the subscription, and fetching the view as a
         // snapshot can take a long time.
         self.view.wait_until(|| !self.view.needs_snapshot()).await;
         self.wait_for_supported_version().await;
+        // This process has not proposed anything yet.
+        if self.is_incarnation_up(|_| true) {
+            return RegistrationEnd::Duplicate;
+        }
+        // Copies that start together can both succeed, but only one has its addresses recorded.
+        let is_elsewhere = |member: &Member| member.addresses != self.settings.advertise;
+        let is_duplicate = || self.is_incarnation_up(is_elsewhere);
+        tokio::select! {
+            biased;
+            () = self.view.wait_until(is_duplicate) => RegistrationEnd::Duplicate,
+            Err(error) = self.stay_registered(transport) => RegistrationEnd::Disk(error),
+        }
+    }
+
+    /// Whether the view shows this node's current incarnation as up, and as meeting `condition`.
+    fn is_incarnation_up(&self, condition: impl Fn(&Member) -> bool) -> bool {
+        let origin = self.identity.origin();
+        let is_up = self.view.read(|view| {
+            view.member(origin.node).is_some_and(|member| {
+                member.incarnation == origin.incarnation && member.is_up() && condition(member)
+            })
+        });
+        is_up == Some(true)
+    }
+
+    /// Returns only if the identity cannot be saved.
+    async fn stay_registered(&self, transport: &Transport) -> Result<(), DiskError> {
         loop {
             let registered_at = self.register(transport).await?;
             self.status.advance(StageEvent::MarkedUp);

@@ -122,8 +122,8 @@ impl View {
         self.is_invalid.load(SeqCst) || self.replica.read().is_none()
     }
 
-    /// Forgets the view and all its revisions, after this node's removal. The node may join another
-    /// cluster next, or a restored one, whose revisions are lower.
+    /// Forgets the view and all its revisions, after this node's removal. It loads a snapshot
+    /// once it has joined again.
     pub(crate) fn clear(&self) {
         *self.replica.write() = None;
         self.is_invalid.store(false, SeqCst);

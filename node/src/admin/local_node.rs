@@ -45,6 +45,9 @@ use crate::discovery::Discovery;
 use crate::live_config::LiveConfig;
 use crate::mqtt::BrokerMetricsHandle;
 
+const NO_VIEW: &str = "waiting for the state from a core; if the cores were restored from a backup \
+    or set up anew, stop this node and empty its data directory";
+
 /// How long a request waits for its command to be committed.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -207,8 +210,8 @@ impl LocalNode {
         Ok(core)
     }
 
-    /// Explains why a core has not formed or joined a cluster yet, or why a replicant's latest
-    /// attempt to join or rejoin failed, if that is known.
+    /// Explains why a core has not formed or joined a cluster yet, or why a replicant has no
+    /// view or has failed to join or rejoin, if that is known.
     pub(super) fn join_blocker(&self) -> Option<String> {
         let discovery_problem = self.discovery.as_deref().and_then(Discovery::problem);
         match &self.cluster {
@@ -223,6 +226,15 @@ impl LocalNode {
                     (Some(waiting_for), Some(problem)) => Some(format!("{waiting_for}; {problem}")),
                     (waiting_for, problem) => waiting_for.or(problem),
                 }
+            }
+            ClusterHandle::Replicant(replicant)
+                if replicant.identity().membership.is_some() && self.view(|_| ()).is_err() =>
+            {
+                Some(match replicant.last_join_error() {
+                    Some(error @ JoinError::OtherCluster { .. }) => error.to_string(),
+                    Some(error) => format!("{error}; {NO_VIEW}"),
+                    None => NO_VIEW.to_owned(),
+                })
             }
             ClusterHandle::Replicant(replicant) => match replicant.last_join_error()? {
                 // Discovery may know a more specific reason why no core was found.

@@ -117,8 +117,8 @@ impl PeerDirectory {
     }
 
     /// Records the contents of a peer's `Hello`, its handshake message. Refuses removed nodes,
-    /// outdated releases, superseded incarnations and nodes that use a member's ID under another
-    /// name.
+    /// outdated releases, superseded incarnations, copies of a running replicant and nodes that use
+    /// a member's ID under another name.
     pub(crate) fn register_hello(&self, hello: &Hello) -> Result<(), Refusal> {
         let mut state = self.state.write();
         let node = hello.node;
@@ -132,7 +132,13 @@ impl PeerDirectory {
         }
         let entry = state.peers.get(&node);
         if let Some(entry) = entry {
-            if entry.name == hello.name && entry.incarnation > hello.incarnation {
+            // An incarnation never moves, and discovery only appends to its addresses. Cores detect
+            // their own copies.
+            let is_copy = !hello.roles.is_core()
+                && entry.incarnation == hello.incarnation
+                && entry.addresses.first() != hello.addresses.first();
+            let is_superseded = entry.incarnation > hello.incarnation;
+            if entry.name == hello.name && (is_superseded || is_copy) {
                 return Err(Refusal::StaleIncarnation {
                     found: hello.incarnation,
                     latest: entry.incarnation,

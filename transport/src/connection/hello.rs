@@ -52,7 +52,8 @@ pub enum Refusal {
     },
     #[error("dialled node {expected} but reached node {found}; its address is out of date")]
     UnexpectedNode { expected: NodeId, found: NodeId },
-    #[error("its incarnation {found} has been superseded by incarnation {latest}")]
+    /// The two are equal if the incarnation is known at another address.
+    #[error("its incarnation {found} {}", describe_conflict(*found, *latest))]
     StaleIncarnation {
         found: Incarnation,
         latest: Incarnation,
@@ -136,6 +137,14 @@ impl HelloResponse {
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Refusal> {
         frame::decode(RESPONSE_FORMAT, bytes).map_err(malformed)
+    }
+}
+
+fn describe_conflict(found: Incarnation, latest: Incarnation) -> String {
+    if found == latest {
+        String::from("is in use at another address; its data directory is a copy")
+    } else {
+        format!("has been superseded by incarnation {latest}")
     }
 }
 

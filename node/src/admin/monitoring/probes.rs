@@ -153,12 +153,17 @@ fn replicant_checks(node: &LocalNode, replicant: &Replicant, is_member: bool) ->
         None => "this node has not joined a cluster yet".to_owned(),
     };
     let lag = replicant.lag();
-    let view = format!("this node's copy of the cluster state is {lag} entries behind");
+    let view = if node.view(|_| ()).is_ok() {
+        let detail = format!("this node's copy of the cluster state is {lag} entries behind");
+        check("view", lag <= Readiness::MAX_LAG_WHILE_READY, Some(detail))
+    } else {
+        check("view", false, node.join_blocker().filter(|_| is_member))
+    };
     let readiness = *replicant.watch_readiness().borrow();
     let state = format!("this node is {}", describe_readiness(readiness));
     vec![
         check("joined", is_member, Some(membership)),
-        check("view", lag <= Readiness::MAX_LAG_WHILE_READY, Some(view)),
+        view,
         lease_check(node, replicant.lease_deadline()),
         check("ready", readiness == Readiness::Ready, Some(state)),
     ]
