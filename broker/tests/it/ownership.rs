@@ -126,6 +126,24 @@ fn rejoin_closes_an_idle_clean_session_whose_client_id_was_used_elsewhere() {
 }
 
 #[test]
+fn clean_subscriber_gets_no_message_once_its_node_has_been_dropped() {
+    let broker = TestBroker::with_config(|config| config.broker.threads = NonZeroU16::new(1));
+    let control_plane = &broker.control_plane;
+    control_plane.set_local_node();
+    let mut subscriber = broker.subscriber(Version::V5, ID, "t", QoS::AtLeastOnce);
+    control_plane.read(|state| control_plane.peers.members_changed(state.view()));
+    // This node is not up in an empty view. No resync has disconnected the subscriber yet.
+    control_plane
+        .peers
+        .members_changed(ClusterState::new(0).view());
+    broker.publish(
+        Version::V5,
+        &message("t", QoS::AtLeastOnce, b"after the gap"),
+    );
+    subscriber.expect_disconnect(ReasonCode::UseAnotherServer);
+}
+
+#[test]
 fn resync_reclaims_more_sessions_than_fit_into_one_round() {
     let broker = TestBroker::with_config(|config| config.broker.threads = NonZeroU16::new(1));
     let connect = |number| broker.client(Version::V5, &format!("earlier-{number}"));
