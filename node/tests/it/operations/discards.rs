@@ -1,6 +1,7 @@
 //! Administration discards no acknowledged message unless that is confirmed.
 
 use std::fs;
+use std::path::Path;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
@@ -11,6 +12,7 @@ use crate::support::assertions::{
     EXIT_NOT_ALLOWED, EXIT_USAGE, assert_contains, assert_refused, assert_standalone,
 };
 use crate::support::client::{Client, connect_v5, message};
+use crate::support::cluster::Cluster;
 use crate::support::mqtt::{
     connect_with, expect_numbers, incompressible_payload, offline_session, publish_numbers, resume,
     retained_message,
@@ -145,6 +147,48 @@ fn join_says_how_many_messages_it_would_wipe() {
     assert_standalone(&node);
     node.cli(&format!("{join} --wipe --yes")).expect_success();
     assert_eq!(node.member_count(), Ok(2));
+}
+
+#[test]
+fn join_needs_wipe_for_api_keys_and_undeclared_objects() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = Node::start_standalone(dir.path(), "core1");
+    let node = start_with_declared_queue(dir.path());
+    node.cli("queue create extra -t extra").expect_success();
+    node.cli("api-key create --role admin").expect_success();
+
+    let output = node.join(&target.core_address(), &target.create_core_token());
+    let data = ["API keys: 1", "streams, queues and connectors: 1"];
+    assert_refused(&output, EXIT_NOT_ALLOWED, &data, "--wipe");
+    assert_standalone(&node);
+}
+
+#[test]
+fn waiting_join_keeps_the_messages_of_a_declared_queue() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::form(dir.path(), 2);
+    let core = cluster.cores[0].core_address();
+    let token = cluster.cores[0].create_core_token();
+    let node = start_with_declared_queue(dir.path());
+    cluster.cores[1].kill();
+    let line = format!("node join --core {core} --token {token}");
+    let join = node.spawn_cli(&line);
+    node.wait_for_detail(&["the cluster is unavailable"]);
+    publish_numbers(node.mqtt_address(), "jobs", 0..3);
+    cluster.cores[1].start();
+
+    let output = join.join().unwrap();
+    assert_refused(&output, EXIT_NOT_ALLOWED, &["stored messages: 3"], "--wipe");
+    assert_eq!(node.member_count(), Ok(1));
+}
+
+fn start_with_declared_queue(dir: &Path) -> Node {
+    let path = dir.join("declarations.toml");
+    fs::write(&path, "[[queue]]\nname = 'jobs'\ntopics = ['jobs']\n").unwrap();
+    let setting = format!("cluster.declarations={}", path.display());
+    let node = Node::start_serving(dir, "joiner", vec![setting]);
+    node.wait_for_log("applied the declarations file");
+    node
 }
 
 fn login(user: &str) -> Connect<'_> {
