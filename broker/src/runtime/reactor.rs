@@ -1269,6 +1269,7 @@ impl Reactor {
                 }
             }
             ReactorEvent::MessagesLost => self.on_messages_lost(),
+            ReactorEvent::RoutesLost => self.mark_missed_messages(),
             ReactorEvent::LogWriteDone {
                 shard,
                 waiters,
@@ -1669,8 +1670,13 @@ impl Reactor {
     /// sessions get their QoS 1 and 2 messages from the log. A sweep reaches those that get no
     /// further message.
     fn on_messages_lost(&mut self) {
-        let slots = self.sessions.slot_count();
-        for slot in 0..slots {
+        self.mark_missed_messages();
+        self.sweep.restart(self.sessions.slot_count());
+    }
+
+    /// Has each subscriber without a persistent session disconnected before its next message.
+    fn mark_missed_messages(&mut self) {
+        for slot in 0..self.sessions.slot_count() {
             if let Some(entry) = self.sessions.get_mut(SessionKey(slot))
                 && entry.connection.is_some()
                 && entry.persistent.is_none()
@@ -1679,7 +1685,6 @@ impl Reactor {
                 entry.access.on_messages_missed();
             }
         }
-        self.sweep.restart(slots);
     }
 
     fn on_tail_batch(&mut self, batch: &Arc<TailBatch>, delivered: usize) {

@@ -75,6 +75,8 @@ pub(super) struct PeersInner {
     pub(super) hint_reports: tokio::sync::Mutex<()>,
     /// The latest loss of hints for this node that the reactors have been told of.
     hints_lost_at: Mutex<Option<Revision>>,
+    /// This node's incarnation, if the view last showed it as up.
+    up_as: Mutex<Option<Incarnation>>,
     /// Notified when a reactor's mailbox is no longer congested.
     pub(super) capacity_available: Notify,
 }
@@ -118,8 +120,22 @@ impl Peers {
             sender.set_peer_suspended(view.is_suspended(*node));
         }
         self.check_for_lost_hints(view);
+        self.check_for_ended_incarnation(view);
         if let Some(broker) = self.inner.broker() {
             broker.mailboxes.broadcast(|| ReactorEvent::MembersChanged);
+        }
+    }
+
+    /// The routes end with the incarnation. The reactors learn of that here, before any of them can
+    /// add a route again.
+    fn check_for_ended_incarnation(&self, view: &ClusterView) {
+        let member = view.local_node().and_then(|node| view.member(node));
+        let member = member.filter(|member| member.is_up());
+        let current = member.map(|member| member.incarnation);
+        let previous = mem::replace(&mut *self.inner.up_as.lock(), current);
+        let has_ended = previous.is_some() && previous != current;
+        if has_ended && let Some(broker) = self.inner.broker() {
+            broker.mailboxes.broadcast(|| ReactorEvent::RoutesLost);
         }
     }
 
@@ -286,6 +302,7 @@ impl Peers {
         *inner.own_counts.lock() = MemberCounts::default();
         inner.peer_counts.write().clear();
         *inner.hints_lost_at.lock() = None;
+        *inner.up_as.lock() = None;
     }
 
     /// Returns whether any other node serves clients.

@@ -67,6 +67,9 @@ pub(crate) enum ReactorEvent {
     /// Messages that a peer had acknowledged to their publishers will never be delivered on this
     /// node, so subscribers without a persistent session must be disconnected.
     MessagesLost,
+    /// The cluster has dropped this node's routes and claims, so subscribers without a persistent
+    /// session must get no further message. The resync disconnects them, and knows the reason.
+    RoutesLost,
     /// A write to the message log has finished.
     LogWriteDone {
         shard: u8,
