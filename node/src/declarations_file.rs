@@ -4,13 +4,23 @@ use std::path::Path;
 
 use quorate_admin::api::Problem;
 use quorate_conf::Config;
+use quorate_core::DeclaredNames;
 use quorate_model::ids::ClusterId;
 
 use crate::admin::{DeclaredObjects, LocalNode, apply_declarations_file};
 use crate::data_dir::APPLIED_DECLARATIONS_FILE;
-use crate::watched_file::{Occasion, WatchedFile};
+use crate::watched_file::{self, Occasion, WatchedFile};
 
 pub(crate) struct DeclarationsFile(DeclaredObjects);
+
+/// What the file declares now: nothing, if it is missing or invalid.
+pub(crate) async fn declared_names(config: &Config) -> DeclaredNames {
+    let Some(path) = DeclarationsFile::path(config) else {
+        return DeclaredNames::default();
+    };
+    let file = watched_file::load::<DeclarationsFile>(path).await;
+    file.map(|file| file.0.names()).unwrap_or_default()
+}
 
 impl WatchedFile for DeclarationsFile {
     const NAME: &str = "declarations file";

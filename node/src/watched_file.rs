@@ -306,6 +306,11 @@ async fn wait_for_cluster(node: &LocalNode) -> ClusterId {
     }
 }
 
+pub(crate) async fn load<F: WatchedFile>(path: &Path) -> Result<F, Problem> {
+    let content = read_in_background::<F>(path).await;
+    parse_in_background::<F>(path, content).await
+}
+
 async fn read_in_background<F: WatchedFile>(path: &Path) -> Result<String, Problem> {
     let path = path.to_owned();
     blocking(move || read::<F>(&path)).await

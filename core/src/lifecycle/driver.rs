@@ -453,6 +453,11 @@ impl Lifecycle {
             %old_incarnation, new_incarnation = %old_incarnation.next(),
             "lease expired; rejoining with a new incarnation"
         );
+        self.start_next_incarnation().await
+    }
+
+    /// Replaces the running incarnation. The caller must hold the membership lock.
+    pub(crate) async fn start_next_incarnation(self: &Arc<Self>) -> Result<(), NodeError> {
         self.stop_incarnation().await;
         let update = self
             .identity

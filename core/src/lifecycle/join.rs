@@ -9,17 +9,21 @@
 //! afterwards the old data is discarded. Retries are safe because admission is idempotent for a
 //! given node ID.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use quorate_model::admin::Holder;
 use quorate_model::cluster::authority::SecretKey;
-use quorate_model::ids::{NodeId, TenantId};
-
+use quorate_model::ids::{NodeId, ObjectId, TenantId};
+use quorate_model::object::{ObjectKind, ObjectName, Partition};
 use quorate_model::state::ClusterState;
 use quorate_transport::admission::{AdmissionError, AdmissionGrant, Applicant};
 use quorate_transport::{JoinToken, NodeKey};
 use tokio::sync::Notify;
 
+use crate::lifecycle::active_member::ActiveMember;
 use crate::lifecycle::application::Application;
 use crate::lifecycle::driver::Lifecycle;
 use crate::local::context::NodeContext;
@@ -45,6 +49,14 @@ pub struct JoinOptions {
     pub may_wipe: bool,
 }
 
+/// What this node's declarations file names. The file is applied again after a join, so these are
+/// not data of the node's own.
+#[derive(Debug, Default)]
+pub struct DeclaredNames {
+    pub objects: BTreeSet<(ObjectKind, ObjectName)>,
+    pub schemas: BTreeSet<ObjectName>,
+}
+
 pub(crate) struct Joiner {
     context: Arc<NodeContext>,
     identity: Arc<IdentityStore>,
@@ -52,6 +64,8 @@ pub(crate) struct Joiner {
     lifecycle: Arc<Lifecycle>,
     /// Wakes the join task when its options have changed or it was cancelled.
     join_updated: Notify,
+    /// Empty after a restart, so a resumed join counts every object as data.
+    declared: Mutex<Arc<DeclaredNames>>,
 }
 
 impl Joiner {
@@ -67,7 +81,12 @@ impl Joiner {
             operation,
             lifecycle,
             join_updated: Notify::new(),
+            declared: Mutex::default(),
         }
+    }
+
+    pub(crate) fn set_declared(&self, names: DeclaredNames) {
+        *self.declared.lock() = Arc::new(names);
     }
 
     /// Starts a join, or merges `options` into the pending one. Fails with `Cancelled` unless
@@ -278,6 +297,13 @@ impl Joiner {
         self.operation.begin(OperationStep::SwitchingCluster);
         // The broker drains without delay only while its cluster still commits.
         self.lifecycle.tenures().end().await;
+        // The broker and the sources have stored messages until now.
+        if let Err(error) = self.check_can_abandon_cluster(pending.may_wipe) {
+            if let Err(failure) = self.lifecycle.start_next_incarnation().await {
+                self.context.fail(failure);
+            }
+            return Err(error);
+        }
         self.lifecycle.stop_incarnation().await;
         if self.lifecycle.tasks().is_stopping() {
             return Err(JoinError::Stopping);
@@ -388,6 +414,8 @@ impl Joiner {
         let Some(active) = self.lifecycle.active_member() else {
             return Ok(());
         };
+        let messages = count_stored_messages(&active);
+        let declared = Arc::clone(&self.declared.lock());
         // A stale read is enough: the check passes only for a sole member, whose copy is the
         // newest.
         active.core().read_local(|state| {
@@ -400,7 +428,7 @@ impl Joiner {
                     other_members,
                 });
             }
-            match describe_user_data(state) {
+            match describe_user_data(state, &declared, messages) {
                 Some(summary) if !may_wipe => Err(JoinError::HasData { summary }),
                 _ => Ok(()),
             }
@@ -420,11 +448,49 @@ fn parse_token(pending: &PendingJoin) -> Result<Option<JoinToken>, AdmissionErro
     Ok(token.transpose()?)
 }
 
+/// Counts the delayed messages and those of objects, in this core's replicas.
+fn count_stored_messages(active: &ActiveMember) -> u64 {
+    let partitions = active.core().read_local(|state| {
+        let view = state.view();
+        let catalog = view.catalog();
+        let mut ids = vec![ObjectId::DELAYED];
+        for object in catalog.iter() {
+            // A sink of a stream stores nothing but its position.
+            if catalog.stream_of(&object.spec).is_none() {
+                let partitions = catalog.live_partitions_of(object.id);
+                ids.extend(partitions.map(Partition::id));
+            }
+        }
+        Vec::from_iter(ids.into_iter().map(|id| (id, view.shard_of_object(id))))
+    });
+    let mut messages = 0;
+    for (id, number) in partitions {
+        if let Some(shard) = number.and_then(|number| active.shards.get(number)) {
+            messages += shard.objects().stats(id).held.messages;
+        }
+    }
+    messages
+}
+
 /// Summarises the user data that a join would discard, or returns `None` if there is none.
-fn describe_user_data(state: &ClusterState) -> Option<String> {
+fn describe_user_data(
+    state: &ClusterState,
+    declared: &DeclaredNames,
+    messages: u64,
+) -> Option<String> {
     let view = state.view();
     // The access file is applied again after the join.
     let (users, rules) = view.policy().api_counts(TenantId::DEFAULT);
+    let objects = view.catalog().iter().filter(|object| {
+        let key = (object.spec.kind(), object.name.clone());
+        !declared.objects.contains(&key)
+    });
+    let schemas = view.catalog().schemas().iter();
+    let schemas = schemas.filter(|schema| !declared.schemas.contains(&schema.id.name));
+    // The other keys are logins.
+    let api_keys = view.api_keys().filter(|(_, key)| {
+        matches!(key.holder(), Holder::Bearer { .. }) && !key.has_expired(state.time())
+    });
     let counts = [
         (view.policy().tenants().len(), "tenants"),
         (users, "users"),
@@ -436,6 +502,14 @@ fn describe_user_data(state: &ClusterState) -> Option<String> {
         (state.owner_count(), "clients"),
         (state.tokens().count(), "join tokens"),
         (state.operators().count(), "operators"),
+        (api_keys.count(), "API keys"),
+        (state.session_count(), "sessions"),
+        (objects.count(), "streams, queues and connectors"),
+        (schemas.count(), "schemas"),
+        (
+            usize::try_from(messages).unwrap_or(usize::MAX),
+            "stored messages",
+        ),
     ];
     let descriptions: Vec<String> = counts
         .into_iter()

@@ -9,6 +9,7 @@ use quorate_admin::api::{
 use quorate_connectors::definition::{MASK, check_version, has_masks};
 use quorate_connectors::escaping;
 use quorate_connectors::schemas::{check_replacement, pin};
+use quorate_core::DeclaredNames;
 use quorate_model::access::TenantQuotas;
 use quorate_model::ids::{ObjectId, Timestamp};
 use quorate_model::object::{
@@ -127,6 +128,13 @@ impl DeclaredObjects {
             objects: objects.collect(),
             schemas,
             discard_messages: false,
+        }
+    }
+
+    pub(crate) fn names(&self) -> DeclaredNames {
+        DeclaredNames {
+            objects: self.objects.keys().cloned().collect(),
+            schemas: self.schemas.keys().cloned().collect(),
         }
     }
 
