@@ -100,7 +100,7 @@ function nodeView(node) {
 function configNotices({ config_problems: problems = [], needs_restart: keys = [] }) {
   return [
     problems.map((problem) =>
-      notice('warn', 'A cluster-wide value is not in force', prose(problem)),
+      notice('warn', 'Part of the configuration is not in force', prose(problem)),
     ),
     keys.length > 0 && notice('warn', 'Changes to its file need a restart', inline(keys.map(mono))),
   ];

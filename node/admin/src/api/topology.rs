@@ -90,7 +90,7 @@ pub struct NodeDetails {
     /// The progress of the node's drain; null unless it is being drained or has been.
     #[serde(default)]
     pub drain: Option<DrainStatus>,
-    /// Why cluster-wide values are not in force on this node.
+    /// Why parts of the configuration are not in force on this node.
     #[serde(default)]
     pub config_problems: Vec<String>,
     /// The keys that have changed in the node's file, but take effect only after a restart.

@@ -240,9 +240,9 @@ fn node_alarms(node: &TopologyNode, is_stale: bool) -> Vec<Alarm> {
         alarms.push(alarm(
             "config_conflict",
             Warning,
-            format!("A cluster-wide value is not in force: {problem}"),
-            "Provide the port or file, correct and reload the node's configuration, or change \
-             the cluster-wide value.",
+            format!("Part of the configuration is not in force: {problem}"),
+            "Provide the port or file; the node retries by itself. Or correct the value where it \
+             is set, which `quorate config show --origin` reports.",
         ));
     }
     if !details.needs_restart.is_empty() {
