@@ -123,7 +123,7 @@ fn compressed_payload_is_decoded_like_a_plain_one() {
         for length in 0..body.len() {
             assert!(decode(&envelope(&body[..length]), None).is_err());
         }
-        let mut damaged = body.clone();
+        let mut damaged = body;
         *damaged.last_mut().unwrap() ^= 1;
         assert!(decode(&envelope(&damaged), None).is_err());
     }
