@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use quorate_mqtt::reason::ReasonCode;
 use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
@@ -200,8 +201,11 @@ fn core_raises_an_alarm_while_another_file_is_in_force() {
     };
 
     // To the first core, this is the same as a change that was reverted between two of its polls.
+    let changed = Instant::now();
     publish(&paths[1], &[user("oops", "secret")]);
     wait_for_value("the alarm", true, has_alarm);
+    // Until then, the same change may be on its way to the first core.
+    assert!(changed.elapsed() >= Duration::from_secs(4));
     publish(&paths[1], &good);
     wait_for_value("the alarm", false, has_alarm);
 }
