@@ -16,13 +16,16 @@ use quorate_admin::api::{Code, MAX_ACCESS_TEXT_BYTES, Problem, decode_access_tex
 use quorate_conf::Config;
 use quorate_model::ids::ClusterId;
 use ring::digest::{SHA256, digest};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::{LocalNode, blocking};
 
 /// How long new content must stay the same to count as completely written. A file that ends early
 /// can be valid, and would remove the users, rules or settings that it lacks.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
+/// For how many polls another core's file may be in force without an alarm. A change reaches the
+/// cores at different times: Kubernetes takes over a minute to update a mounted Secret.
+const ROLLOUT_POLLS: u32 = 18;
 const CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
@@ -110,6 +113,8 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
     let mut seen_at_join = None;
     // The digest that was in force when the file was last applied or compared.
     let mut compared = None;
+    let mut last_in_force = None;
+    let mut in_force_since = Instant::now();
     loop {
         let cluster = wait_for_cluster(&node).await;
         let seen = (cluster, read_in_background::<F>(path).await);
@@ -119,7 +124,14 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
         }
         if handled.as_ref() == Some(&seen) {
             let in_force = F::digest_in_force(&node);
-            let is_due = in_force.is_some() && in_force != compared;
+            if in_force != last_in_force {
+                last_in_force = in_force;
+                in_force_since = Instant::now();
+            }
+            let is_rolled_out = in_force_since.elapsed() >= interval * ROLLOUT_POLLS;
+            // An alarm ends without that delay.
+            let may_compare = is_rolled_out || node.files.is_refused(F::NAME);
+            let is_due = may_compare && in_force.is_some() && in_force != compared;
             if is_due && compare::<F>(&node, cluster, path, seen.1).await {
                 compared = in_force;
             }

@@ -38,6 +38,10 @@ impl FileStatus {
         self.refusals.lock().remove(file);
     }
 
+    pub(crate) fn is_refused(&self, file: &'static str) -> bool {
+        self.refusals.lock().contains_key(file)
+    }
+
     pub(crate) fn set_examined(&self, file: &'static str, cluster: ClusterId) {
         self.examined.lock().insert(file, cluster);
     }
