@@ -14,14 +14,12 @@ use crate::contract::{Kind, Open, Order};
 use crate::kinds::{REPUBLISH_URL, find_kind};
 use crate::message::{parse_rule, rule_filters};
 use crate::schemas::compile;
+pub use crate::settings::MASK;
 use crate::settings::{
     ALLOW_V1_CERTIFICATES, BATCH_DELAY, Context, InvalidSetting, MAX_BACKOFF, OptionSpec, PASSWORD,
     QUERY, SKIP_REJECTED, SPARKPLUG_SEQ, Settings, TIMEOUT, USERNAME, Url,
 };
 use crate::sparkplug::add_node_filters;
-
-/// Stands for the value of a secret.
-pub const MASK: &str = "***";
 
 /// Sets the draft's URL, and turns its credentials and query into options.
 pub fn set_url(

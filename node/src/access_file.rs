@@ -11,9 +11,9 @@ use quorate_model::access::command::AccessRejection;
 use quorate_model::ids::ClusterId;
 use quorate_model::limits::{MAX_RULES, MAX_RULES_PER_SCOPE, MAX_USERS};
 
-use crate::admin::{LocalNode, apply_access_file, check_rule};
+use crate::admin::{LocalNode, Occasion, apply_access_file, check_rule};
 use crate::data_dir::APPLIED_ACCESS_FILE;
-use crate::watched_file::{self, Occasion, WatchedFile};
+use crate::watched_file::{self, WatchedFile};
 
 pub(crate) struct AccessFile(import::AccessFile);
 

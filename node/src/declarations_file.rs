@@ -4,22 +4,31 @@ use std::path::Path;
 
 use quorate_admin::api::Problem;
 use quorate_conf::Config;
-use quorate_core::DeclaredNames;
 use quorate_model::ids::ClusterId;
+use quorate_wiring::ClusterHandle;
 
-use crate::admin::{DeclaredObjects, LocalNode, apply_declarations_file};
+use crate::admin::{DeclaredObjects, LocalNode, Occasion, apply_declarations_file};
 use crate::data_dir::APPLIED_DECLARATIONS_FILE;
-use crate::watched_file::{self, Occasion, WatchedFile};
+use crate::watched_file::{self, WatchedFile};
 
 pub(crate) struct DeclarationsFile(DeclaredObjects);
 
-/// What the file declares now: nothing, if it is missing or invalid.
-pub(crate) async fn declared_names(config: &Config) -> DeclaredNames {
-    let Some(path) = DeclarationsFile::path(config) else {
-        return DeclaredNames::default();
-    };
-    let file = watched_file::load::<DeclarationsFile>(path).await;
-    file.map(|file| file.0.names()).unwrap_or_default()
+/// Tells a core what its file declares when it starts, since an unchanged file is not applied.
+pub(crate) async fn announce(node: &LocalNode) {
+    if let Some(path) = DeclarationsFile::path(&node.config)
+        && let Ok(file) = watched_file::load::<DeclarationsFile>(path).await
+    {
+        file.announce(node);
+    }
+}
+
+impl DeclarationsFile {
+    /// A join may discard these objects while they are empty, because the file brings them back.
+    fn announce(&self, node: &LocalNode) {
+        if let ClusterHandle::Core(core) = &node.cluster {
+            core.set_declared(self.0.names());
+        }
+    }
 }
 
 impl WatchedFile for DeclarationsFile {
@@ -43,6 +52,7 @@ impl WatchedFile for DeclarationsFile {
         _: ClusterId,
         occasion: Occasion,
     ) -> Result<(), Problem> {
+        self.announce(node);
         let plan = apply_declarations_file(node, &self.0, occasion).await?;
         tracing::info!(
             changed = plan.schemas.len() + plan.changes.len(),

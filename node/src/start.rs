@@ -34,7 +34,7 @@ use crate::access_file::AccessFile;
 use crate::admin::{self, LocalNode, problems};
 use crate::certificates::Certificates;
 use crate::data_dir::{ADMIN_SOCKET_FILE, DataDir, set_private_umask};
-use crate::declarations_file::DeclarationsFile;
+use crate::declarations_file::{self, DeclarationsFile};
 use crate::discovery::Discovery;
 use crate::live_config::LiveConfig;
 use crate::memory;
@@ -168,6 +168,7 @@ async fn serve(
         discovery.clone(),
         certificates,
     ));
+    declarations_file::announce(&local_node).await;
     let service = admin::service(Arc::clone(&local_node));
     // Boxed tasks share one copy of tokio's task code.
     let mut tasks = JoinSet::new();

@@ -18,7 +18,7 @@ use quorate_model::ids::ClusterId;
 use ring::digest::{SHA256, digest};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::admin::{LocalNode, blocking};
+use crate::admin::{LocalNode, Occasion, blocking};
 
 /// How long new content must stay the same to count as completely written. A file that ends early
 /// can be valid, and would remove the users, rules or settings that it lacks.
@@ -29,17 +29,6 @@ const ROLLOUT_POLLS: u32 = 18;
 const CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
-
-/// Why a core applies its file.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Occasion {
-    /// The file has changed, or it belongs to the cluster's only core.
-    Change,
-    /// The core has brought the file into a cluster of other cores, so it may be of any age.
-    Join,
-    /// The file is unchanged, but another may be in force. Nothing is applied.
-    Comparison,
-}
 
 /// The validated content of such a file.
 pub(crate) trait WatchedFile: Sized + Send + 'static {

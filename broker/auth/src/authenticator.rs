@@ -12,8 +12,8 @@ use crate::backend::{Backend, BackendKind, Database, HttpBackend};
 use crate::chain::{Chain, Check, Plan};
 use crate::error::{Refusal, SetupError};
 use crate::jwt::{Jwt, JwtKeys};
-use crate::login::{Login, Verdict, Voucher};
-use crate::recheck::{Rights, Watch};
+use crate::login::{Login, Rights, Verdict, Voucher};
+use crate::recheck::Watch;
 use crate::workers::{Stats, Ticket, Workers};
 
 /// The default has no chains, and so refuses every client. All settings can change while logins are

@@ -22,7 +22,7 @@
 //! | `tenancy` | Which tenant a login belongs to. |
 //! | [`password`], [`scram`], `jwt`, `backend` | The checks. |
 //! | `acl`, `template`, `server` | Rules in JSON and in rows, placeholders and HTTP requests. |
-//! | `login`, `error` | The input and the results. |
+//! | `login`, `parties`, `error` | The input and the results. |
 //! | [`oidc`] | The console's login by OpenID Connect, which shares `jwt` and `server`. |
 //! | [`import`] | Parsers for users and rules in files. |
 
@@ -37,6 +37,7 @@ pub mod import;
 mod jwt;
 mod login;
 pub mod oidc;
+mod parties;
 pub mod password;
 mod queue;
 mod recheck;
@@ -50,8 +51,9 @@ mod workers;
 pub use authenticator::{Authenticator, Progress, Sections};
 pub use chain::Chain;
 pub use error::{Refusal, SetupError};
-pub use jwt::{JwtKeys, TokenParties};
-pub use login::{Certificate, Login, Verdict, Voucher};
-pub use recheck::{Rights, Watch};
+pub use jwt::JwtKeys;
+pub use login::{Certificate, Login, Rights, Verdict, Voucher};
+pub use parties::TokenParties;
+pub use recheck::Watch;
 pub use tenancy::Tenancy;
 pub use workers::{Stats, Ticket};

@@ -2,12 +2,12 @@
 
 use std::net::SocketAddr;
 
-use quorate_model::access::{Principal, UserName};
+use quorate_model::access::{Grant, Principal, UserName};
 use quorate_model::ids::Timestamp;
 use quorate_model::session::client_id::ClientId;
 
 use crate::error::Refusal;
-use crate::jwt::TokenParties;
+use crate::parties::TokenParties;
 use crate::tenancy::Tenancy;
 
 /// A principal's name is qualified with its tenant. `Ok(None)` admits the client as anonymous, in
@@ -23,6 +23,16 @@ pub enum Voucher {
     FetchedKey([u8; 8], TokenParties),
     Http,
     Postgres,
+}
+
+/// What a client's rows in PostgreSQL give it after they have changed.
+#[derive(Debug)]
+pub enum Rights {
+    /// The user has no row, or no password.
+    Ended,
+    Granted(Box<Grant>),
+    /// A row is invalid.
+    Unknown,
 }
 
 /// What a client presents when it connects. Only the address, the certificate and the tenancy have

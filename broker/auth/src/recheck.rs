@@ -9,10 +9,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quorate_model::access::Grant;
 
 use crate::backend::RowsDigest;
-use crate::login::Login;
+use crate::login::{Login, Rights};
 
 #[derive(Default)]
 pub(crate) struct Rechecks {
@@ -32,16 +31,6 @@ struct State {
 pub(crate) struct Admitted {
     pub(crate) login: Login,
     pub(crate) rows: RowsDigest,
-}
-
-/// What a client's rows give it after they have changed.
-#[derive(Debug)]
-pub enum Rights {
-    /// The user has no row, or no password.
-    Ended,
-    Granted(Box<Grant>),
-    /// A row is invalid.
-    Unknown,
 }
 
 pub(crate) struct Watched {

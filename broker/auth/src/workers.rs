@@ -20,10 +20,10 @@ use crate::backend::{Answer, Backend, BackendKind, Failure, RowsDigest};
 use crate::chain::{Check, Plan};
 use crate::error::Refusal;
 use crate::jwt::{Jwt, TokenError};
-use crate::login::{Login, Verdict, Voucher};
+use crate::login::{Login, Rights, Verdict, Voucher};
 use crate::password;
 use crate::queue::Queue;
-use crate::recheck::{Admitted, Rechecks, Rights, Watch, Watched};
+use crate::recheck::{Admitted, Rechecks, Watch, Watched};
 use crate::scheduler::{ActiveJob, Eligible, Entry, Outcome, SourceNetwork};
 
 /// The pause after each fetch of the key set, however many tokens name unknown keys.

@@ -25,7 +25,6 @@ use tokio_util::sync::CancellationToken;
 use self::editions::Earlier;
 pub(crate) use self::editions::{EditionId, PerEdition};
 pub(crate) use self::url::Url;
-use crate::definition::MASK;
 use crate::local_broker::LocalBroker;
 use crate::message::{parse_rule, rule_filters, schema};
 use crate::sockets::Sockets;
@@ -99,6 +98,9 @@ pub(crate) const COMMON_OPTIONS: &[OptionSpec] = &[
     MAX_BACKOFF,
     escaping::ESCAPE,
 ];
+
+/// Stands for the value of a secret.
+pub const MASK: &str = "***";
 
 /// The options of sinks that cannot change where or how an output is written. The user name, the
 /// query and headers can: they may select a schema, a tenant or a bucket.

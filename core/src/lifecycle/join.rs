@@ -64,7 +64,7 @@ pub(crate) struct Joiner {
     lifecycle: Arc<Lifecycle>,
     /// Wakes the join task when its options have changed or it was cancelled.
     join_updated: Notify,
-    /// Empty after a restart, so a resumed join counts every object as data.
+    /// Empty just after a restart, when a resumed join counts every object as data.
     declared: Mutex<Arc<DeclaredNames>>,
 }
 

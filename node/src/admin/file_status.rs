@@ -11,6 +11,17 @@ use quorate_model::ids::{ClusterId, TenantId};
 
 use super::rule_info::check_rule;
 
+/// Why a core applies its file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    /// The file has changed, or it belongs to the cluster's only core.
+    Change,
+    /// The core has brought the file into a cluster of other cores, so it may be of any age.
+    Join,
+    /// The file is unchanged, but another may be in force. Nothing is applied.
+    Comparison,
+}
+
 #[derive(Default)]
 pub(crate) struct FileStatus {
     /// The reasons, by what the log calls the file.

@@ -34,11 +34,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::access::{blocking, current_policy, local_policy, try_again};
 use super::caller::Caller;
 use super::discard;
+use super::file_status::Occasion;
 use super::local_node::LocalNode;
 use super::problems::from_rejection;
 use super::rule_info::rule_info;
 use crate::platform::random_seed;
-use crate::watched_file::Occasion;
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an import waits for another to finish. Long enough for a draft left by a crashed core

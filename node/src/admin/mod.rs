@@ -78,6 +78,7 @@ use utoipa_axum::router::OpenApiRouter;
 
 pub(crate) use self::access::blocking;
 pub(crate) use self::config::{follow_config, reload_on_signal};
+pub(crate) use self::file_status::Occasion;
 use self::gateway::Gateway;
 pub(crate) use self::import::apply_access_file;
 pub(crate) use self::local_node::LocalNode;

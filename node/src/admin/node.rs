@@ -22,7 +22,6 @@ use super::caller::Caller;
 use super::discard::{self, Loss};
 use super::local_node::{HandlerState, LocalNode, OPERATION_TIMEOUT, Router};
 use super::{objects, problems};
-use crate::declarations_file::declared_names;
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -85,7 +84,6 @@ async fn join(
         may_wipe: request.wipe,
     };
     check_own_messages(&node, caller.clone(), request.wipe).await?;
-    core.set_declared(declared_names(&node.config).await);
     // Once this succeeds, `operation` reports this join and never an earlier operation.
     let result = core.join(options).await;
     result.map_err(|error| problems::from_join_error(&error))?;

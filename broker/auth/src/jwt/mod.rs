@@ -2,7 +2,6 @@
 
 mod key_set;
 mod keys;
-mod parties;
 #[cfg(test)]
 mod tests;
 
@@ -16,7 +15,6 @@ use http::{Request, StatusCode, Uri};
 use key_set::{Fingerprint, KeySet, Keys};
 pub(crate) use keys::{Key, parse_key_set};
 use parking_lot::Mutex;
-pub use parties::TokenParties;
 use quorate_conf::{JwtConfig, TokenField, resolve_secret};
 use quorate_model::access::{Grant, Method, Principal, Tenants, UserName};
 use quorate_model::ids::{TenantId, Timestamp};
@@ -26,6 +24,7 @@ use serde_json::{Map, Value};
 use crate::acl;
 use crate::error::{Refusal, SetupError};
 use crate::login::{Login, Voucher, timestamp};
+use crate::parties::TokenParties;
 use crate::server::{ConfigKeys, Server};
 use crate::template::Template;
 

@@ -707,7 +707,8 @@ impl Scheduler {
         rests: &BTreeMap<LaneKey, Instant>,
         refusal: Option<&Refusal>,
     ) -> Request {
-        let (messages, history) = (request.messages, request.history);
+        let messages = request.messages;
+        let history = request.history;
         // A retry can spend its turn on outputs that it has found to be bad before.
         let keeps_history = messages.len() == 1 && history.failures > 0;
         let mut served = BTreeSet::new();

@@ -21,10 +21,10 @@ use super::{catalog, edits, loss, schemas, stream_sinks};
 use crate::admin::access::{blocking, confirm};
 use crate::admin::caller::Caller;
 use crate::admin::discard;
+use crate::admin::file_status::Occasion;
 use crate::admin::local_node::{HandlerState, LocalNode, Router, log_change};
 use crate::admin::problems::from_rejection;
 use crate::admin::scope::Scope;
-use crate::watched_file::Occasion;
 
 /// Keeps a Raft entry within its limit even if every change is of the largest size.
 const MAX_BATCH_CHANGES: usize = 20;

@@ -32,8 +32,7 @@ use self::query::{Parameters, Query, Row, Shape};
 use super::{Answer, Failure};
 use crate::acl::{self, MAX_RULES, RuleRow};
 use crate::error::{Refusal, SetupError};
-use crate::login::Login;
-use crate::recheck::Rights;
+use crate::login::{Login, Rights};
 use crate::template::Field;
 use crate::tenancy::Tenancy;
 

@@ -2,9 +2,7 @@
 
 use quorate_conf::JwtConfig;
 use ring::digest::{SHA256, digest};
-use serde_json::Value;
-
-use super::Object;
+use serde_json::{Map, Value};
 
 /// Short, because every session has room for these. A collision can only keep a client connected
 /// that was admitted before.
@@ -22,7 +20,7 @@ pub struct TokenParties {
 
 impl TokenParties {
     /// `config` must have accepted `claims`. Its audience is always among those kept.
-    pub(super) fn new(claims: &Object, config: &JwtConfig) -> Self {
+    pub(crate) fn new(claims: &Map<String, Value>, config: &JwtConfig) -> Self {
         let required = config.audience.as_deref();
         let listed = match claims.get("aud") {
             Some(Value::Array(items)) => items.as_slice(),
@@ -42,7 +40,7 @@ impl TokenParties {
         }
     }
 
-    pub(super) fn satisfy(&self, config: &JwtConfig) -> bool {
+    pub(crate) fn satisfy(&self, config: &JwtConfig) -> bool {
         let issuer = config.issuer.as_deref().map(hash);
         let audience = config.audience.as_deref().map(hash);
         issuer.is_none_or(|issuer| issuer == self.issuer)
