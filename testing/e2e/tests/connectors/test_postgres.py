@@ -312,7 +312,7 @@ def test_row_for_which_a_trigger_misses_a_table_becomes_a_dead_letter(rig, postg
 
 def test_locked_row_holds_up_only_its_publisher(rig, postgres):
     columns = "k text PRIMARY KEY, n integer"
-    options = {"upsert_key": "k", "upsert_version": "n", "timeout": "1s", "max_attempts": "1"}
+    options = {"upsert_key": "k", "upsert_version": "n", "timeout": "1s", "max_attempts": "2"}
     sink = table_sink(rig, postgres, columns, "payload.k AS k, payload.n AS n", **options)
     # As if another session held that row.
     add_trigger(rig, postgres, "IF NEW.k = 'b' THEN RAISE lock_not_available; END IF")
