@@ -1352,6 +1352,37 @@ async fn request_applies_the_rule_to_few_payloads_that_exceed_the_budget() {
     assert_eq!(rig.totals(), (0, 50));
 }
 
+/// Rules take no time here, so the test counts the messages that arrive with the bystander's.
+#[tokio::test(start_paused = true)]
+async fn costly_payloads_do_not_hold_up_the_rest_of_their_batch() {
+    const MESSAGES: usize = 20;
+    const BYSTANDER: u64 = 100;
+    let rule = Some(r#"FOREACH payload.all DO pad('', item) <> '' AS is_padded FROM "t""#);
+    let costly = padded(r#"{"all":[4000000]}"#, 8_000);
+    for client_ids in [1, MESSAGES as u64] {
+        let rig = Rig::new(Setup { rule, ..BATCHED });
+        rig.publish(client_ids, MESSAGES as u64, costly);
+        if client_ids > 1 {
+            rig.shard().addresses.insert(BYSTANDER, AddressHash(101));
+        }
+        let bystander = rig.shard().append(BYSTANDER, array(1));
+        rig.run(async {
+            for _ in 0..100 {
+                sleep(LATENCY / 10).await;
+                if rig.has_accepted(bystander) {
+                    break;
+                }
+            }
+            assert!(rig.has_accepted(bystander));
+            let (accepted, _) = rig.totals();
+            assert!(accepted < MESSAGES, "{accepted} under {client_ids} IDs");
+            rig.drain_within(10).await;
+        })
+        .await;
+        assert_eq!(rig.totals(), (MESSAGES + 1, 0));
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn large_message_with_many_outputs_needs_few_requests() {
     let rig = Rig::new(Setup {
