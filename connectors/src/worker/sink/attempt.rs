@@ -18,7 +18,7 @@ use quorate_rules::{Context, Output, Rule, memory_bytes};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::births::Births;
-use super::effort::Effort;
+use super::effort::{Effort, RequestWork};
 use super::outcomes::publisher;
 use super::reader::SinkReader;
 use super::scheduler::{OutputPlan, Refusal, Response};
@@ -281,7 +281,8 @@ struct Attempt<'m> {
     refused: BTreeSet<LaneKey>,
     /// Why the latest of them was refused, unless that has become the attempt's error.
     refusal: Option<SendError>,
-    /// The lanes whose messages have wasted too much work. Their further ones get no outcome.
+    work: RequestWork,
+    /// The lanes whose further messages are left to a later request, and so get no outcome.
     suspended: BTreeSet<LaneKey>,
 }
 
@@ -330,6 +331,10 @@ impl<'m> Attempt<'m> {
             }
             let chunk = self.next_chunk(limits).await;
             if chunk.is_empty() {
+                // An error would also make the suspended lanes back off.
+                if !self.suspended.is_subset(&self.refused) {
+                    return None;
+                }
                 return self.refusal.take();
             }
             if fans_out {
@@ -427,6 +432,9 @@ impl<'m> Attempt<'m> {
                 continue;
             }
             if index == self.queues.len() {
+                if !self.work.has_room(loaded) {
+                    self.suspended.insert(loaded.lane);
+                }
                 if self.suspended.contains(&loaded.lane) {
                     self.queues.push(VecDeque::new());
                     continue;
@@ -457,14 +465,15 @@ impl<'m> Attempt<'m> {
     fn evaluate(&mut self, index: usize) {
         let loaded = &self.messages[index];
         let decoded: &'m [Option<Message<'m>>] = self.decoded;
-        let prepared = match &decoded[index] {
-            Some(message) => self
-                .evaluator
-                .prepare(message, &loaded.stored(), loaded.edition),
+        let message: Option<&'m Message<'m>> = decoded[index].as_ref();
+        let evaluator: &'m Evaluator<'m> = self.evaluator;
+        let (prepared, work) = evaluator.effort.measure(move || match message {
+            Some(message) => evaluator.prepare(message, &loaded.stored(), loaded.edition),
             None => Err(Outcome::Invalid("the stored message is malformed".into())),
-        };
+        });
+        self.work.charge(loaded, work);
         if matches!(prepared, Err(Outcome::RuleFailed(_)))
-            && self.evaluator.effort.is_suspended(loaded.lane)
+            && evaluator.effort.is_suspended(loaded.lane)
         {
             self.suspended.insert(loaded.lane);
         }
@@ -478,7 +487,7 @@ impl<'m> Attempt<'m> {
         tally.unsettled = Some(queue.len());
         let outputs = queue.iter().filter_map(|each| each.selected.as_ref());
         tally.output_bytes = outputs.map(memory_bytes).sum();
-        if let Some(message) = &decoded[index] {
+        if let Some(message) = message {
             tally.repeated_bytes = loaded.size().min(message.max_repeated_bytes());
         }
         self.queues.push(queue);
@@ -551,6 +560,7 @@ pub(super) async fn send(
         sent: 0,
         refused: BTreeSet::new(),
         refusal: None,
+        work: RequestWork::new(messages),
         suspended: BTreeSet::new(),
     };
     let error = attempt.run(sink, limit, &plan).await;

@@ -19,7 +19,7 @@ use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use super::window::LaneKey;
+use super::window::{LaneKey, Loaded, SenderKey};
 
 /// A worker applies no further rule in a poll once it has done this much work.
 const SLICE: usize = 512 * 1024;
@@ -28,6 +28,11 @@ const MIN_WASTE: usize = 64 * 1024;
 const REST_NANOS_PER_UNIT: u64 = 8;
 const MAX_REST: Duration = Duration::from_secs(1);
 const MAX_RESTING: usize = 1_024;
+/// A request applies the rule to no further message once it has done this much work.
+const MAX_REQUEST_WORK: usize = 256 << 20;
+/// The same for the messages of one sender or lane, if the request has those of others too.
+const MAX_SENDER_WORK: usize = 64 << 20;
+const MAX_LANE_WORK: usize = 32 << 20;
 
 /// The queues in which a node's workers wait after a slice. Each tenant has one, so that it gains no
 /// time by having many workers.
@@ -42,6 +47,52 @@ pub(in crate::worker) struct Effort {
     spent: AtomicUsize,
     /// Until when the publishers rest whose messages have wasted work.
     rests: Mutex<BTreeMap<LaneKey, Instant>>,
+}
+
+/// The work of the rule in one request, whose limit on bytes bounds that poorly. Each limit can be
+/// exceeded by one message, so the first is always evaluated.
+pub(super) struct RequestWork {
+    total: usize,
+    /// Each is `None` if the request has only one, which then keeps no other waiting.
+    by_lane: Option<BTreeMap<LaneKey, usize>>,
+    by_sender: Option<BTreeMap<SenderKey, usize>>,
+}
+
+impl RequestWork {
+    pub(super) fn new(messages: &[Loaded]) -> Self {
+        let first = &messages[0];
+        let has_other_lane = messages.iter().any(|each| each.lane != first.lane);
+        let has_other_sender = messages.iter().any(|each| each.sender != first.sender);
+        Self {
+            total: 0,
+            by_lane: has_other_lane.then(BTreeMap::new),
+            by_sender: has_other_sender.then(BTreeMap::new),
+        }
+    }
+
+    pub(super) fn has_room(&self, message: &Loaded) -> bool {
+        let of_lane = self.by_lane.as_ref().and_then(|all| all.get(&message.lane));
+        let of_sender = self
+            .by_sender
+            .as_ref()
+            .and_then(|all| all.get(&message.sender));
+        self.total < MAX_REQUEST_WORK
+            && of_lane.is_none_or(|work| *work < MAX_LANE_WORK)
+            && of_sender.is_none_or(|work| *work < MAX_SENDER_WORK)
+    }
+
+    pub(super) fn charge(&mut self, message: &Loaded, work: usize) {
+        if work == 0 {
+            return;
+        }
+        self.total += work;
+        if let Some(by_lane) = &mut self.by_lane {
+            *by_lane.entry(message.lane).or_default() += work;
+        }
+        if let Some(by_sender) = &mut self.by_sender {
+            *by_sender.entry(message.sender).or_default() += work;
+        }
+    }
 }
 
 impl Turns {

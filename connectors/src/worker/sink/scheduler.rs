@@ -70,7 +70,7 @@ pub(super) struct OutputPlan {
 /// What has become of an attempt.
 pub(super) struct Response {
     /// For each message of the request. `None` if it has failed with `error`, or, without one, if
-    /// the attempt has used up its turn.
+    /// the attempt has left it to a later one.
     pub(super) outcomes: Vec<Option<Outcome>>,
     pub(super) error: Option<SendError>,
     /// Matters only without an `error`, when other lanes have used up the turn.
@@ -200,6 +200,18 @@ impl Response {
     pub(super) fn has_refused(&self, lane: LaneKey) -> bool {
         let refusal = self.refusal.as_ref();
         refusal.is_some_and(|refusal| refusal.lanes.contains(&lane))
+    }
+
+    /// How many of the request's messages do not count towards `max_rate`. The outputs of one that
+    /// is partly sent have their own reservations.
+    fn count_unsent(&self, messages: &[Loaded]) -> usize {
+        let results = messages.iter().zip(&self.outcomes);
+        let unsent = results.filter(|(message, outcome)| match outcome {
+            Some(Outcome::Delivered | Outcome::Rejected(_)) => false,
+            Some(_) => true,
+            None => self.error.is_none() && !self.has_refused(message.lane),
+        });
+        unsent.count()
     }
 
     /// The target's first objection to a single message.
@@ -550,10 +562,8 @@ impl Scheduler {
                 *rest = until.max(*rest);
             }
         }
-        let unsent = response.outcomes.iter().flatten();
-        let unsent =
-            unsent.filter(|outcome| !matches!(outcome, Outcome::Delivered | Outcome::Rejected(_)));
-        self.next_send -= self.time_at_max_rate(unsent.count());
+        let unsent = response.count_unsent(&request.messages);
+        self.next_send -= self.time_at_max_rate(unsent);
         if let Some(bypass) = request.bypass.take() {
             if !response.has_delivered() {
                 return self.on_bypass_failed(attempt, request, bypass, &response, &removed, now);
