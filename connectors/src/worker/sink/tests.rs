@@ -1490,6 +1490,27 @@ async fn long_array_shares_the_max_rate_with_other_publishers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn short_message_passes_the_long_arrays_of_its_batch_at_the_max_rate() {
+    // With the smaller size, the bystander is not in the first request.
+    for batch_size in [12, 500] {
+        let rig = Rig::new(Setup {
+            batch_size,
+            options: &[("max_rate", "100")],
+            ..FOREACH
+        });
+        rig.publish(20, 20, array(50));
+        let bystander = rig.shard().append(20, array(1));
+        rig.run(async {
+            wait(1).await;
+            assert!(rig.has_accepted(bystander), "batches of {batch_size}");
+            rig.drain_within(20).await;
+        })
+        .await;
+        assert_eq!(rig.target.lock().outputs, 1_001);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn long_array_does_not_hold_up_the_rest_of_its_batch() {
     let rig = Rig::new(Setup {
         batch_size: 20,
