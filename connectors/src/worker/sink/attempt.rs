@@ -284,6 +284,8 @@ struct Attempt<'m> {
     work: RequestWork,
     /// The lanes whose further messages are left to a later request, and so get no outcome.
     suspended: BTreeSet<LaneKey>,
+    /// Those of them whose next message needs several turns. See [`Response::set_aside`].
+    set_aside: BTreeSet<LaneKey>,
 }
 
 impl<'m> Attempt<'m> {
@@ -329,7 +331,7 @@ impl<'m> Attempt<'m> {
                 limits.per_publisher = of_sink.messages_per_publisher;
                 limits.bytes = MAX_CHUNK_BYTES;
             }
-            let chunk = self.next_chunk(limits).await;
+            let chunk = self.next_chunk(limits, plan.per_turn).await;
             if chunk.is_empty() {
                 // An error would also make the suspended lanes back off.
                 if !self.suspended.is_subset(&self.refused) {
@@ -412,7 +414,7 @@ impl<'m> Attempt<'m> {
     }
 
     /// Empty once every output has been sent. Bounds how many are in memory, too.
-    async fn next_chunk(&mut self, limits: ChunkLimits) -> Chunk<'m> {
+    async fn next_chunk(&mut self, limits: ChunkLimits, per_turn: usize) -> Chunk<'m> {
         let messages = self.messages;
         let mut chunk = Chunk::new();
         let mut bytes = 0;
@@ -441,6 +443,12 @@ impl<'m> Attempt<'m> {
                 }
                 self.evaluator.effort.proceed().await;
                 self.evaluate(index);
+                let precedes_other_lane = loaded.lane != messages[messages.len() - 1].lane;
+                if precedes_other_lane && self.queues[index].len() > per_turn {
+                    self.queues[index] = VecDeque::new();
+                    self.suspended.insert(loaded.lane);
+                    self.set_aside.insert(loaded.lane);
+                }
             }
             let queue = &mut self.queues[index];
             if queue.is_empty() {
@@ -562,6 +570,7 @@ pub(super) async fn send(
         refusal: None,
         work: RequestWork::new(messages),
         suspended: BTreeSet::new(),
+        set_aside: BTreeSet::new(),
     };
     let error = attempt.run(sink, limit, &plan).await;
     let is_rejected = error
@@ -580,6 +589,7 @@ pub(super) async fn send(
     let refusal = attempt.refusal.take();
     let response = Response {
         rests,
+        set_aside: std::mem::take(&mut attempt.set_aside),
         refusal: refusal.map(|error| Refusal { lanes, error }),
         outcomes: tallies.iter().map(Tally::outcome).collect(),
         error,

@@ -81,6 +81,9 @@ pub(super) struct Response {
     pub(super) needs_isolation: bool,
     /// Until when the lanes rest that are paced, or whose messages have wasted much work.
     pub(super) rests: BTreeMap<LaneKey, Instant>,
+    /// The lanes whose next message has more outputs than a turn, and would have kept the lanes
+    /// behind it waiting. It is sent in requests of its own.
+    pub(super) set_aside: BTreeSet<LaneKey>,
 }
 
 /// The lanes of a request for which the target has had no room.
@@ -587,6 +590,7 @@ impl Scheduler {
                 request,
                 response.outcomes,
                 &response.rests,
+                &response.set_aside,
                 refusal.as_ref(),
             );
             if !removed.is_empty() {
@@ -715,13 +719,14 @@ impl Scheduler {
         request: Request,
         outcomes: Vec<Option<Outcome>>,
         rests: &BTreeMap<LaneKey, Instant>,
+        set_aside: &BTreeSet<LaneKey>,
         refusal: Option<&Refusal>,
     ) -> Request {
         let messages = request.messages;
         let history = request.history;
         // A retry can spend its turn on outputs that it has found to be bad before.
         let keeps_history = messages.len() == 1 && history.failures > 0;
-        let mut served = BTreeSet::new();
+        let mut served = set_aside.clone();
         if outcomes.contains(&None) {
             for (message, outcome) in messages.iter().zip(&outcomes) {
                 if outcome.is_some() || message.is_partly_sent() {
@@ -739,7 +744,7 @@ impl Scheduler {
             let offset = lane[0].offset;
             let pace = if keeps_history {
                 Pace::Resuming { offset, history }
-            } else if lane[0].is_partly_sent() {
+            } else if lane[0].is_partly_sent() || set_aside.contains(&lane[0].lane) {
                 Pace::Continuing
             } else {
                 Pace::Full

@@ -81,7 +81,7 @@ pub(super) enum Pace {
     Probation(usize),
     /// The first. The one at `offset` had this `history` when it was parked or removed.
     Resuming { offset: Offset, history: History },
-    /// The first, of which an attempt has sent only some outputs.
+    /// The first, of which an attempt has sent only some outputs, or which needs several turns.
     Continuing,
 }
 
