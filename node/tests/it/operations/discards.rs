@@ -160,6 +160,13 @@ fn join_needs_wipe_for_api_keys_and_undeclared_objects() {
     let output = node.join(&target.core_address(), &target.create_core_token());
     let data = ["API keys: 1", "streams, queues and connectors: 1"];
     assert_refused(&output, EXIT_NOT_ALLOWED, &data, "--wipe");
+
+    // The file would not bring this edit back.
+    node.cli("queue update jobs --max-attempts 3")
+        .expect_success();
+    let output = node.join(&target.core_address(), &target.create_core_token());
+    let data = ["streams, queues and connectors: 2"];
+    assert_refused(&output, EXIT_NOT_ALLOWED, &data, "--wipe");
     assert_standalone(&node);
 }
 
