@@ -81,7 +81,7 @@ pub use bootstrap::init::InitError;
 pub use clock::{SystemClock, TimeSource};
 pub use config::{CompactionConfig, CoreConfig, CoreLimits, StorageLimits};
 pub use lifecycle::active_member::SyncGeneration;
-pub use lifecycle::join::{DeclaredNames, JoinOptions};
+pub use lifecycle::join::{Declarations, DeclaredNames, JoinOptions};
 pub use lifecycle::recovery::{GroupPlan, RecoveryError, RecoveryPlan};
 pub use lifecycle::tenure::Tenure;
 pub use local::bootstrap_mode::{BootstrapDiscovery, BootstrapMode};

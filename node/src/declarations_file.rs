@@ -1,6 +1,7 @@
 //! The file that declares objects (`cluster.declarations`). Applying it deletes nothing.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use quorate_admin::api::Problem;
 use quorate_conf::Config;
@@ -11,7 +12,7 @@ use crate::admin::{DeclaredObjects, LocalNode, Occasion, apply_declarations_file
 use crate::data_dir::APPLIED_DECLARATIONS_FILE;
 use crate::watched_file::{self, WatchedFile};
 
-pub(crate) struct DeclarationsFile(DeclaredObjects);
+pub(crate) struct DeclarationsFile(Arc<DeclaredObjects>);
 
 /// Tells a core what its file declares when it starts, since an unchanged file is not applied.
 pub(crate) async fn announce(node: &LocalNode) {
@@ -23,10 +24,10 @@ pub(crate) async fn announce(node: &LocalNode) {
 }
 
 impl DeclarationsFile {
-    /// A join may discard these objects while they are empty, because the file brings them back.
+    /// A join may discard these objects while they are empty and unedited: the file brings them back.
     fn announce(&self, node: &LocalNode) {
         if let ClusterHandle::Core(core) = &node.cluster {
-            core.set_declared(self.0.names());
+            core.set_declarations(Arc::<DeclaredObjects>::clone(&self.0));
         }
     }
 }
@@ -43,7 +44,7 @@ impl WatchedFile for DeclarationsFile {
     }
 
     fn parse(text: &str) -> Result<Self, Problem> {
-        DeclaredObjects::parse(text).map(Self)
+        DeclaredObjects::parse(text).map(Arc::new).map(Self)
     }
 
     async fn apply(

@@ -9,7 +9,7 @@
 //! afterwards the old data is discarded. Retries are safe because admission is idempotent for a
 //! given node ID.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use quorate_model::admin::Holder;
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::ids::{NodeId, ObjectId, TenantId};
-use quorate_model::object::{ObjectKind, ObjectName, Partition};
+use quorate_model::object::{Catalog, ObjectKind, ObjectName, Options, Partition};
 use quorate_model::state::ClusterState;
 use quorate_transport::admission::{AdmissionError, AdmissionGrant, Applicant};
 use quorate_transport::{JoinToken, NodeKey};
@@ -49,8 +49,19 @@ pub struct JoinOptions {
     pub may_wipe: bool,
 }
 
-/// What this node's declarations file names. The file is applied again after a join, so these are
-/// not data of the node's own.
+/// This node's declarations file, which is applied again after a join.
+pub trait Declarations: Send + Sync {
+    /// Finds the objects and schemas that the file would create just as they are in `catalog`.
+    /// `secrets` are those of the sinks and sources. No lock on the cluster state is held.
+    fn unedited(
+        &self,
+        catalog: &Catalog,
+        secrets: &BTreeMap<ObjectId, Options>,
+        cluster_version: u16,
+    ) -> DeclaredNames;
+}
+
+/// What the declarations file brings back after a join, and so is not data of the node's own.
 #[derive(Debug, Default)]
 pub struct DeclaredNames {
     pub objects: BTreeSet<(ObjectKind, ObjectName)>,
@@ -64,8 +75,8 @@ pub(crate) struct Joiner {
     lifecycle: Arc<Lifecycle>,
     /// Wakes the join task when its options have changed or it was cancelled.
     join_updated: Notify,
-    /// Empty just after a restart, when a resumed join counts every object as data.
-    declared: Mutex<Arc<DeclaredNames>>,
+    /// `None` just after a restart too, when a resumed join counts every object as data.
+    declarations: Mutex<Option<Arc<dyn Declarations>>>,
 }
 
 impl Joiner {
@@ -81,12 +92,12 @@ impl Joiner {
             operation,
             lifecycle,
             join_updated: Notify::new(),
-            declared: Mutex::default(),
+            declarations: Mutex::default(),
         }
     }
 
-    pub(crate) fn set_declared(&self, names: DeclaredNames) {
-        *self.declared.lock() = Arc::new(names);
+    pub(crate) fn set_declarations(&self, declarations: Arc<dyn Declarations>) {
+        *self.declarations.lock() = Some(declarations);
     }
 
     /// Starts a join, or merges `options` into the pending one. Fails with `Cancelled` unless
@@ -414,8 +425,12 @@ impl Joiner {
         let Some(active) = self.lifecycle.active_member() else {
             return Ok(());
         };
+        let declarations = self.declarations.lock().clone();
+        let declared = match declarations {
+            Some(declarations) if !may_wipe => find_unedited(&active, declarations.as_ref()),
+            _ => DeclaredNames::default(),
+        };
         let messages = count_stored_messages(&active);
-        let declared = Arc::clone(&self.declared.lock());
         // A stale read is enough: the check passes only for a sole member, whose copy is the
         // newest.
         active.core().read_local(|state| {
@@ -446,6 +461,20 @@ fn parse_token(pending: &PendingJoin) -> Result<Option<JoinToken>, AdmissionErro
         text.parse::<JoinToken>()
     });
     Ok(token.transpose()?)
+}
+
+fn find_unedited(active: &ActiveMember, declarations: &dyn Declarations) -> DeclaredNames {
+    let (catalog, secrets, cluster_version) = active.core().read_local(|state| {
+        let view = state.view();
+        let mut secrets = BTreeMap::new();
+        for object in view.catalog().connectors() {
+            if let Some(stored) = state.connector_state(object.id) {
+                secrets.insert(object.id, stored.secrets.clone());
+            }
+        }
+        (view.catalog().clone(), secrets, view.cluster_version())
+    });
+    declarations.unedited(&catalog, &secrets, cluster_version)
 }
 
 /// Counts the delayed messages and those of objects, in this core's replicas.

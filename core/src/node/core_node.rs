@@ -38,7 +38,7 @@ use crate::bootstrap::init::{self, InitError};
 use crate::clock::TimeSource;
 use crate::lifecycle::active_member::{ActiveMember, SyncGeneration};
 use crate::lifecycle::driver::Lifecycle;
-use crate::lifecycle::join::{DeclaredNames, JoinOptions, Joiner};
+use crate::lifecycle::join::{Declarations, JoinOptions, Joiner};
 use crate::lifecycle::leave::{self, Leaver};
 use crate::lifecycle::recovery::{self, Recovery, RecoveryError, RecoveryPlan};
 use crate::lifecycle::registration::IncarnationStatus;
@@ -367,9 +367,9 @@ impl CoreNode {
         self.joiner.join_if(options, |_| true).await
     }
 
-    /// Sets the objects and schemas that a join may discard without permission to wipe.
-    pub fn set_declared(&self, names: DeclaredNames) {
-        self.joiner.set_declared(names);
+    /// Sets the file whose objects and schemas a join may discard without permission to wipe.
+    pub fn set_declarations(&self, declarations: Arc<dyn Declarations>) {
+        self.joiner.set_declarations(declarations);
     }
 
     /// Starts leaving the cluster, or cancels a pending join (one that has not yet switched this

@@ -8,8 +8,8 @@ use quorate_admin::api::{
 };
 use quorate_connectors::definition::{MASK, check_version, has_masks};
 use quorate_connectors::escaping;
-use quorate_connectors::schemas::{check_replacement, pin};
-use quorate_core::DeclaredNames;
+use quorate_connectors::schemas::{check_replacement, pin, preload};
+use quorate_core::{Declarations, DeclaredNames};
 use quorate_model::access::TenantQuotas;
 use quorate_model::ids::{ObjectId, Timestamp};
 use quorate_model::object::{
@@ -131,11 +131,33 @@ impl DeclaredObjects {
         }
     }
 
-    pub(crate) fn names(&self) -> DeclaredNames {
-        DeclaredNames {
-            objects: self.objects.keys().cloned().collect(),
-            schemas: self.schemas.keys().cloned().collect(),
-        }
+    /// Whether applying this file to an empty cluster would create `object` just as it is. An empty
+    /// plan does not show that, because an update keeps a pause, secrets and some omitted settings.
+    fn recreates(
+        &self,
+        object: &Object,
+        stored: &StoredSecrets,
+        schemas: &SchemaRegistry,
+        cluster_version: u16,
+    ) -> bool {
+        let Some(draft) = self.objects.get(&key(object)) else {
+            return false;
+        };
+        let spec = draft.clone().into_new(cluster_version);
+        let change = Change::create(object.name.clone(), spec, schemas, cluster_version);
+        let command = change.map(|change| change.command);
+        let Ok(CatalogCommand::Create { spec, secrets, .. }) = command else {
+            return false;
+        };
+        let is_paused = object
+            .spec
+            .connector()
+            .is_some_and(|connector| connector.is_paused);
+        let stored = stored.get(&object.id).cloned().unwrap_or_default();
+        // Each direction misses the settings that only its first argument has.
+        let is_same = differences(&spec, &object.spec).is_empty()
+            && differences(&object.spec, &spec).is_empty();
+        is_same && secrets == stored && !is_paused
     }
 
     pub(super) fn descriptor_sets(&self) -> Vec<Vec<u8>> {
@@ -254,6 +276,34 @@ impl DeclaredObjects {
                 .push(change.map_err(|problem| about(&key, problem))?);
         }
         Ok(plan)
+    }
+}
+
+impl Declarations for DeclaredObjects {
+    fn unedited(
+        &self,
+        catalog: &Catalog,
+        secrets: &StoredSecrets,
+        cluster_version: u16,
+    ) -> DeclaredNames {
+        // Compiling every sink's rule must not hold up the other tasks of this thread.
+        tokio::task::block_in_place(|| {
+            let _preloaded = preload(self.schemas.values().map(Vec::as_slice));
+            let registry = catalog.schemas();
+            let mut names = DeclaredNames::default();
+            for object in catalog.iter() {
+                if self.recreates(object, secrets, registry, cluster_version) {
+                    names.objects.insert(key(object));
+                }
+            }
+            for (name, descriptor_set) in &self.schemas {
+                let latest = registry.latest(name);
+                if latest.is_some_and(|latest| latest.descriptor_set == *descriptor_set) {
+                    names.schemas.insert(name.clone());
+                }
+            }
+            names
+        })
     }
 }
 
@@ -619,6 +669,48 @@ mod tests {
             let tables = (0..count).map(|number| text.replace("'s'", &format!("'s{number}'")));
             let result = DeclaredObjects::parse_in(ACME, &String::from_iter(tables));
             assert_eq!(result.is_ok(), is_valid);
+        }
+    }
+
+    #[test]
+    fn file_recreates_only_an_unedited_object() {
+        let file = |url: &str, extra: &str| {
+            let text = format!("[[sink]]\nname = 'a'\ntopics = ['t']\nurl = '{url}'\n{extra}");
+            DeclaredObjects::parse(&text).unwrap()
+        };
+        let registry = SchemaRegistry::default();
+        let declared = file("http://u:secret@h", "");
+        let is_recreated = |mut actual: DeclaredObjects, is_paused: bool| {
+            let ((_, name), draft) = actual.objects.pop_first().unwrap();
+            let change = Change::create(name.clone(), draft.into_new(4), &registry, 4).unwrap();
+            let CatalogCommand::Create {
+                mut spec, secrets, ..
+            } = change.command
+            else {
+                panic!("expected a creation");
+            };
+            spec.connector_mut().unwrap().is_paused = is_paused;
+            let id = ObjectId::new(1);
+            let object = Object {
+                id,
+                name,
+                created: Timestamp::new(0),
+                spec,
+            };
+            declared.recreates(&object, &StoredSecrets::from([(id, secrets)]), &registry, 4)
+        };
+        assert!(is_recreated(file("http://u:secret@h", ""), false));
+        assert!(!is_recreated(file("http://u:secret@h", ""), true));
+        assert!(!is_recreated(file("http://u:other@h", ""), false));
+        for edit in [
+            "max_age = '1h'",
+            "overflow = 'refuse'",
+            "options.batch_size = 5",
+        ] {
+            assert!(
+                !is_recreated(file("http://u:secret@h", edit), false),
+                "{edit}"
+            );
         }
     }
 
