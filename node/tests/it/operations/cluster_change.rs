@@ -1,11 +1,17 @@
 //! A node with both roles takes nothing of its former cluster into the next one.
 
+use std::fs;
+use std::net::SocketAddr;
+
 use quorate_model::retained::QoS;
 
 use super::wait_serving;
+use crate::support::ca::TestCa;
 use crate::support::client::Client;
 use crate::support::mqtt::{expect_numbers, publish_numbers, resume, subscribed};
-use crate::support::node::Node;
+use crate::support::node::{FAST_TIMING, Node};
+use crate::support::ports::free_port;
+use crate::support::wait::wait_for_listener;
 
 fn join(node: &Node, target: &Node) {
     let core = target.core_address();
@@ -59,4 +65,29 @@ fn clients_are_disconnected_when_their_node_joins_or_leaves() {
     let mut client = subscribed(node.mqtt_address(), "after-rejoin", "news");
     publish_numbers(target.mqtt_address(), "news", 0..3);
     expect_numbers(&mut client, 3);
+}
+
+#[test]
+fn node_is_not_ready_after_a_join_until_its_own_key_is_readable() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = TestCa::generate();
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let mut settings = ca.listener_settings("tls.default").to_vec();
+    settings.push(format!("listeners.tls.default.bind={address}"));
+    settings.push(FAST_TIMING.to_owned());
+    let target = Node::new(dir.path(), "core1").with([FAST_TIMING]).started();
+    let node = Node::start_serving(dir.path(), "core2", settings);
+    wait_serving(&node);
+    let key = ca.file_path("server.key");
+    let moved = ca.file_path("moved.key");
+    fs::rename(&key, &moved).unwrap();
+
+    node.join(&target.core_address(), &target.create_core_token())
+        .expect_success();
+    let report = ["[+] serving", "[-] listeners: tls.default", "not ready"];
+    node.wait_for_http("/readyz?verbose", &report);
+
+    fs::rename(&moved, &key).unwrap();
+    wait_serving(&node);
+    wait_for_listener(address);
 }
