@@ -63,6 +63,8 @@ struct Status {
     conflicts: Vec<String>,
     /// Why some listeners or authenticators do not follow `effective`.
     failures: Vec<String>,
+    /// The names of the listeners from the node's own sources that the broker has yet to open.
+    unopened: Vec<String>,
     /// When the broker's reservation of sockets and files expires, if it has one.
     reserved_until: Option<Instant>,
     needs_restart: Vec<String>,
@@ -106,6 +108,7 @@ impl LiveConfig {
                 sealed: ConfigOverrides::default(),
                 conflicts: Vec::new(),
                 failures: Vec::new(),
+                unopened: Vec::new(),
                 reserved_until: None,
                 needs_restart: Vec::new(),
             }),
@@ -133,6 +136,11 @@ impl LiveConfig {
 
     pub(crate) fn has_failures(&self) -> bool {
         !self.status.lock().failures.is_empty()
+    }
+
+    /// The node's own listeners that have failed ever since its broker started.
+    pub(crate) fn unopened_listeners(&self) -> Vec<String> {
+        self.status.lock().unopened.clone()
     }
 
     pub(crate) fn needs_restart(&self) -> Vec<String> {
@@ -168,6 +176,22 @@ impl LiveConfig {
             _ => false,
         };
         let errors = self.configure_broker(&state);
+        // The files were valid when the process started, but a core starts a broker in each cluster.
+        // A cluster-wide value is left out, because it could make every node unready at once.
+        let effective = self.get();
+        let mut unopened = Vec::new();
+        for listener in &effective.config.listeners.enabled {
+            let name = listener.id.to_string();
+            let is_local = own.iter().any(|local| {
+                local.id == listener.id
+                    && local.tls == listener.tls
+                    && local.common.bind == listener.common.bind
+            });
+            if is_local && has_failed(&name, &errors) {
+                unopened.push(name);
+            }
+        }
+        self.status.lock().unopened = unopened;
         errors.into_iter().find(is_own).map_or(Ok(()), Err)
     }
 
@@ -176,7 +200,9 @@ impl LiveConfig {
         let mut state = self.state.lock();
         self.end_reservation(&state);
         state.broker = None;
-        self.status.lock().failures.clear();
+        let mut status = self.status.lock();
+        status.failures.clear();
+        status.unopened.clear();
     }
 
     /// Tries again to start the listeners and authenticators that have failed.
@@ -376,9 +402,20 @@ impl LiveConfig {
         for error in failures.iter().filter(|failure| !known.contains(failure)) {
             tracing::warn!(%error, "part of the configuration is not in force");
         }
-        self.status.lock().failures = failures;
+        let mut status = self.status.lock();
+        status.failures = failures;
+        status.unopened.retain(|name| has_failed(name, &errors));
         errors
     }
+}
+
+fn has_failed(listener: &str, errors: &[StartError]) -> bool {
+    errors.iter().any(|error| match error {
+        StartError::Listener(
+            ListenerError::Bind { name, .. } | ListenerError::Certificates { name, .. },
+        ) => name == listener,
+        _ => false,
+    })
 }
 
 fn is_empty_file(path: &Path) -> bool {

@@ -72,6 +72,12 @@ async fn readyz(
     let discovery = node.discovery.as_ref();
     checks.extend(discovery.map(|discovery| discovery.health_check(is_member)));
     checks.extend(node.broker.health_checks());
+    let unopened = node.live_config.unopened_listeners();
+    if !unopened.is_empty() {
+        let names = unopened.join(", ");
+        let detail = format!("{names} failed to open; see `quorate cluster alarms`");
+        checks.push(check("listeners", false, Some(detail)));
+    }
     if node.is_stalled_alone.load(Relaxed) {
         let detail = "this node cannot use a shard that other nodes can".to_owned();
         checks.push(check("shards", false, Some(detail)));
