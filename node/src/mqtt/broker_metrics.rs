@@ -217,18 +217,34 @@ impl BrokerMetricsHandle {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
-    #[test]
-    fn node_with_listeners_is_not_ready_until_they_are_open() {
-        let handle = |expects_listeners| BrokerMetricsHandle {
+    fn handle(expects_listeners: bool) -> BrokerMetricsHandle {
+        BrokerMetricsHandle {
             expects_listeners,
             broker: Arc::default(),
             admin: Arc::default(),
             has_awaited_file: Arc::default(),
             drainer: Arc::default(),
             reloader: Arc::default(),
-        };
+        }
+    }
+
+    #[test]
+    fn drain_does_not_carry_over_into_the_next_cluster() {
+        let handle = handle(true);
+        handle.attach(&Arc::default());
+        handle.drainer.drain(None, Duration::ZERO);
+        assert!(!handle.health_checks()[0].ok);
+        handle.detach();
+        handle.attach(&Arc::default());
+        assert!(handle.health_checks()[0].ok);
+    }
+
+    #[test]
+    fn node_with_listeners_is_not_ready_until_they_are_open() {
         assert!(handle(false).health_checks().is_empty());
         let handle = handle(true);
         assert!(!handle.health_checks()[0].ok);
