@@ -33,7 +33,8 @@ async fn own_drain_status(State(node): HandlerState) -> Json<DrainStatus> {
 }
 
 /// Make this node unready, and then move its clients to other nodes. It stays drained until it is
-/// undrained or restarted. A node without listeners responds `drained`, and does not change.
+/// undrained or restarted, or a core changes its cluster. A node without listeners responds
+/// `drained`, and does not change.
 #[utoipa::path(
     post, path = "/api/v1/node/drain", tag = "node",
     request_body = DrainRequest,

@@ -72,11 +72,12 @@ impl BrokerMetricsHandle {
         *self.admin.write() = Some(admin);
     }
 
-    /// Forgets the broker, which has stopped.
+    /// Forgets the broker, which has stopped, and any drain or rebalance of its clients.
     pub(crate) fn detach(&self) {
         *self.broker.write() = None;
         *self.admin.write() = None;
         self.has_awaited_file.store(false, Ordering::Relaxed);
+        self.drainer.undrain();
     }
 
     /// `None` if no broker has started.
