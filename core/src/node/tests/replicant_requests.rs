@@ -10,6 +10,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
+use quorate_model::cluster::rules::JoinRefusal;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Revision, Sequence};
 use quorate_model::message_log::{
@@ -25,9 +26,12 @@ use quorate_model::protocol::wire::{self, RaftCommand};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::{ReactorCursor, SessionRequest};
 use quorate_model::state::command::{Command, Request};
-use quorate_model::state::reply::{Replies, Reply};
+use quorate_model::state::reply::{Rejection, Replies, Reply};
 use quorate_model::topic::filter::TopicFilter;
-use quorate_transport::{Caller, NodeKey, PeerDirectory, Serve, Service, Subscription, Transport};
+use quorate_transport::admission::{AdmissionError, AdmissionRefusal};
+use quorate_transport::{
+    Caller, JoinToken, NodeKey, PeerDirectory, Serve, Service, Subscription, Transport,
+};
 
 use super::support::*;
 use crate::message_log::tail::MAX_WAIT;
@@ -50,6 +54,9 @@ struct Fixture {
     member: Node,
     core_id: NodeId,
     replicant: Transport,
+    seed: Arc<TestMachine>,
+    key: NodeKey,
+    token: JoinToken,
 }
 
 impl Fixture {
@@ -74,7 +81,20 @@ impl Fixture {
             core_id: seed.stored_membership().node,
             member,
             replicant,
+            seed,
+            key,
+            token,
         }
+    }
+
+    /// Asks for admission again with the replicant's ID and key. Returns the error, if any.
+    async fn readmit(&self, addresses: Vec<String>) -> Option<AdmissionError> {
+        let mut candidate = fake_candidate(REPLICANT, Roles::Replicant, &self.key);
+        candidate.addresses = addresses;
+        let presented = Presented::Token(&self.token);
+        request_admission(&self.seed, &candidate, &self.key, presented)
+            .await
+            .err()
     }
 
     async fn call(&self, service: Service, request: Vec<u8>) -> Bytes {
@@ -185,6 +205,35 @@ async fn replicant_cannot_impersonate_nodes_or_send_core_commands() {
         FeedResponse::Refused(FeedRefusal::Malformed { .. })
     );
     assert_eq!(member_names(&fixture.member).len(), 2);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicant_is_readmitted_at_another_address_only_once_it_is_down() {
+    let fixture = Fixture::start().await;
+    let core = fixture.member.core().unwrap();
+    let addresses =
+        || core.read_local(|state| state.view().member(REPLICANT).unwrap().addresses.clone());
+    fixture.commit(1, member_up(1)).await;
+    let original = addresses();
+    let elsewhere = vec![String::from("192.0.2.1:4370")];
+
+    assert_matches!(
+        fixture.readmit(elsewhere.clone()).await,
+        Some(AdmissionError::Refused {
+            refusal: AdmissionRefusal::Rejected(Rejection::Join(JoinRefusal::NameTaken { .. })),
+            ..
+        })
+    );
+    assert_eq!(addresses(), original);
+    assert_eq!(fixture.readmit(original).await, None);
+
+    let down = Command::MemberDown {
+        node: REPLICANT,
+        incarnation: Incarnation::new(1),
+    };
+    fixture.commit(2, down).await;
+    assert_eq!(fixture.readmit(elsewhere).await, None);
     fixture.stop().await;
 }
 
