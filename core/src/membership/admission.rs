@@ -319,12 +319,37 @@ impl AdmissionService {
         })
     }
 
+    /// Refuses a copy of a running replicant. Its admission would overwrite the member's addresses,
+    /// and the original would take itself for the copy. A replicant that has really moved is
+    /// admitted once its previous incarnation has been marked down.
+    fn check_not_running_elsewhere(&self, candidate: &Candidate) -> Result<(), AdmissionRefusal> {
+        if candidate.roles.is_core() {
+            return Ok(());
+        }
+        // No read could exclude a registration just before the commit, so a local one will do.
+        let is_elsewhere = self.core.read_local(|state| {
+            state.view().member(candidate.id).is_some_and(|member| {
+                member.key == candidate.key
+                    && member.is_up()
+                    && member.addresses != candidate.addresses
+            })
+        });
+        if is_elsewhere {
+            let name = candidate.name.clone();
+            let holder = candidate.id;
+            let refusal = JoinRefusal::NameTaken { name, holder };
+            return Err(AdmissionRefusal::Rejected(Rejection::Join(refusal)));
+        }
+        Ok(())
+    }
+
     /// Commits the candidate as a member and returns its credentials.
     async fn admit(
         &self,
         candidate: Candidate,
         credential: JoinCredential,
     ) -> Result<Admitted, AdmissionRefusal> {
+        self.check_not_running_elsewhere(&candidate)?;
         let command = match self.find_predecessor(&candidate, credential).await? {
             Some(replaced) => Command::ReplaceMember {
                 candidate: candidate.clone(),
