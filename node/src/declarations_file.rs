@@ -24,7 +24,8 @@ pub(crate) async fn announce(node: &LocalNode) {
 }
 
 impl DeclarationsFile {
-    /// A join may discard these objects while they are empty and unedited: the file brings them back.
+    /// A join may discard these objects while they are empty and unedited, because the file brings
+    /// them back.
     fn announce(&self, node: &LocalNode) {
         if let ClusterHandle::Core(core) = &node.cluster {
             core.set_declarations(Arc::<DeclaredObjects>::clone(&self.0));

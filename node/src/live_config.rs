@@ -176,7 +176,7 @@ impl LiveConfig {
             _ => false,
         };
         let errors = self.configure_broker(&state);
-        // The files were valid when the process started, but a core starts a broker in each cluster.
+        // The files were valid at startup, but a core starts a broker in each cluster.
         // A cluster-wide value is left out, because it could make every node unready at once.
         let effective = self.get();
         let mut unopened = Vec::new();
