@@ -316,6 +316,54 @@ fn stricter_token_settings_disconnect_only_the_clients_that_fail_them() {
 }
 
 #[test]
+fn changed_claim_settings_disconnect_only_the_clients_that_they_refuse_or_rename() {
+    // The tokens choose the tenant, so the listener has none.
+    let broker = TestBroker::in_default_tenant(|_| {});
+    tenants::create(&broker.control_plane, "acme");
+    let require = |claims: &[(&str, &str)], username_claim: &str, tenant_claim: Option<&str>| {
+        broker.reconfigure(|config| {
+            let jwt = &mut config.auth_jwt;
+            jwt.secret = Some(Secret::new(SECRET));
+            jwt.require_exp = false;
+            jwt.username_claim = username_claim.to_owned();
+            jwt.tenant_claim = tenant_claim.map(str::to_owned);
+            for &(name, value) in claims {
+                jwt.claims.insert(name.to_owned(), value.to_owned());
+            }
+        });
+    };
+    require(&[], "sub", None);
+    let log_in = |id: &str, role: &str, device: &str, name: &str, org: &str| {
+        let rights = format!(r#""roles":["user","{role}"],"device":"dev-{device}""#);
+        let claims = format!(r#"{{"sub":"{id}","name":"{name}","org":"{org}",{rights}}}"#);
+        broker.connect(&guest(id, &hs256(SECRET, &claims)))
+    };
+    let mut other_role = log_in("1", "viewer", "1", "1", "default");
+    let mut other_device = log_in("2", "sensor", "9", "2", "default");
+    let mut other_name = log_in("3", "sensor", "3", "9", "default");
+    let mut other_tenant = log_in("4", "sensor", "4", "4", "acme");
+    let mut spared = log_in("5", "sensor", "5", "5", "default");
+
+    let claims = [("roles", "sensor"), ("device", "dev-${clientid}")];
+    require(&claims[..1], "sub", None);
+    other_role.expect_disconnect(ReasonCode::NotAuthorized);
+    other_device.expect_nothing_pending();
+    require(&claims, "sub", None);
+    other_device.expect_disconnect(ReasonCode::NotAuthorized);
+    other_name.expect_nothing_pending();
+    require(&claims, "name", None);
+    other_name.expect_disconnect(ReasonCode::NotAuthorized);
+    other_tenant.expect_nothing_pending();
+    require(&claims, "name", Some("org"));
+    other_tenant.expect_disconnect(ReasonCode::NotAuthorized);
+
+    let mut of_acme = log_in("6", "sensor", "6", "6", "acme");
+    require(&[], "sub", None);
+    of_acme.expect_disconnect(ReasonCode::NotAuthorized);
+    spared.expect_nothing_pending();
+}
+
+#[test]
 fn backend_is_added_and_replaced_while_the_broker_runs() {
     let broker = TestBroker::start();
     for (result, reason) in [

@@ -524,6 +524,66 @@ fn requiring_certificates_disconnects_only_clients_without_one() {
 }
 
 #[test]
+fn changed_certificate_name_disconnects_only_the_clients_that_it_renames() {
+    let ca = TestCa::generate();
+    let broker = tls_broker(requiring_certificates(&ca));
+    Users::add_to(&broker);
+    let name_by = |certificate_name: CertificateName| {
+        let tls = ListenerTls {
+            certificate_name,
+            ..requiring_certificates(&ca)
+        };
+        broker.reconfigure(|config| config.listeners = vec![stream_listener(Some(tls), None)]);
+    };
+    let mut by_certificate = certified(&ca, "sensor").client(broker.address, "sensor");
+    let as_alice = connect_as(Version::V5, "id", "alice", "pencil");
+    let mut by_password = certified(&ca, "alice").connect(broker.address, &as_alice);
+
+    // The certificates have their common name as a DNS name too, but no email address.
+    name_by(CertificateName::Dns);
+    by_certificate.expect_nothing_pending();
+    name_by(CertificateName::Email);
+    by_certificate.expect_disconnect(ReasonCode::NotAuthorized);
+    by_password.expect_nothing_pending();
+}
+
+#[test]
+fn requiring_a_tenant_ca_disconnects_only_the_clients_of_other_cas() {
+    let unassigned = TestCa::generate();
+    let owned = TestCa::generate();
+    let pem = |ca: &TestCa| fs::read_to_string(ca.file_path("ca.pem")).unwrap();
+    let bundle = owned.file_path("bundle.pem");
+    fs::write(&bundle, pem(&unassigned) + &pem(&owned)).unwrap();
+    let listeners = |require_tenant_ca: bool| {
+        let tls = ListenerTls {
+            client_ca: Some(bundle.clone()),
+            require_tenant_ca,
+            ..requiring_certificates(&owned)
+        };
+        vec![stream_listener(Some(tls), None)]
+    };
+    // The CA must choose the tenant, so the listener has none.
+    let broker = TestBroker::in_default_tenant(|config| config.listeners = listeners(false));
+    let update = TenantEdit::Update {
+        id: tenants::create(&broker.control_plane, "acme"),
+        expected: TenantSettings::default(),
+        settings: TenantSettings {
+            authorities: quorate_broker::authority_key_hashes(&pem(&owned)).unwrap(),
+            ..TenantSettings::default()
+        },
+    };
+    tenants::edit(&broker.control_plane, Edit::Tenant(Box::new(update)));
+    let identity = Some(unassigned.issue_client_identity("stray"));
+    let stray = tls_connector(owned.client_config_with(&[&TLS13], identity, &[]));
+    let mut refused = stray.client(broker.address, "stray");
+    let mut spared = certified(&owned, "sensor").client(broker.address, "sensor");
+
+    broker.reconfigure(|config| config.listeners = listeners(true));
+    refused.expect_disconnect(ReasonCode::NotAuthorized);
+    spared.expect_nothing_pending();
+}
+
+#[test]
 fn expiry_of_an_intermediate_ca_disconnects_its_clients_on_every_transport() {
     let ca = TestCa::generate();
     let broker = TestBroker::with_listeners(vec![
