@@ -22,17 +22,6 @@ use crate::logging::SetLevel;
 
 /// How long a check's sockets stay reserved if its core neither commits the change nor gives it up.
 const RESERVATION_TIME: Duration = Duration::from_secs(30);
-/// The checks of a login that the broker cannot repeat for a connected client.
-const JWT_LOGIN_KEYS: [&str; 3] = [
-    "auth.jwt.claims",
-    "auth.jwt.tenant_claim",
-    "auth.jwt.username_claim",
-];
-const LISTENER_LOGIN_KEYS: [&str; 3] = [
-    "allow_v1_certificates",
-    "certificate_name",
-    "require_tenant_ca",
-];
 
 pub(crate) struct LiveConfig {
     /// Locked during a reload, so that an older reading cannot replace a newer one.
@@ -367,7 +356,6 @@ impl LiveConfig {
         }
         self.status.lock().reserved_until = Some(Instant::now() + RESERVATION_TIME);
         warnings.extend(broker.consequences(&config).openings);
-        warnings.extend(login_warnings(&old, new));
         Ok(warnings)
     }
 
@@ -428,28 +416,6 @@ fn disconnects(state: &State, config: &Config) -> Vec<String> {
         Some(broker) => broker.consequences(&broker_config(config)).disconnects,
         None => Vec::new(),
     }
-}
-
-/// One for each changed key that applies only to later logins.
-fn login_warnings(old: &LoadedConfig, new: &LoadedConfig) -> Vec<String> {
-    let keeps_jwt = old.config.auth_jwt.is_enabled() && new.config.auth_jwt.is_enabled();
-    let lists = |config: &LoadedConfig, key: &str| config.entries().any(|(other, _)| other == key);
-    let mut warnings = Vec::new();
-    for ConfigEntry { key, .. } in changed_entries(old, new) {
-        let spares_clients = if is_within(&key, "listeners") {
-            let name = key.rsplit('.').next().unwrap_or_default();
-            // An added or removed listener changes all of its keys.
-            LISTENER_LOGIN_KEYS.contains(&name) && lists(old, &key) && lists(new, &key)
-        } else {
-            keeps_jwt && JWT_LOGIN_KEYS.iter().any(|path| is_within(&key, path))
-        };
-        if spares_clients {
-            warnings.push(format!(
-                "{key}: connected clients keep their login; `quorate client kick` ends it"
-            ));
-        }
-    }
-    warnings
 }
 
 fn broker_config(config: &Config) -> BrokerConfig {

@@ -214,12 +214,12 @@ impl Authenticator {
 
     /// Whether the listener still has the authenticator that has admitted a client, and that still
     /// accepts its token. A section that has failed to load ends no login: it is tried again.
-    pub fn upholds(&self, listener: usize, method: &Method, voucher: Option<Voucher>) -> bool {
+    pub fn upholds(&self, listener: usize, method: &Method, voucher: Option<&Voucher>) -> bool {
         let step = match method {
             Method::Password(_) => AuthMethod::Password,
             Method::Certificate => AuthMethod::Certificate,
             Method::Jwt(_) => AuthMethod::Jwt,
-            Method::Http(_) if voucher == Some(Voucher::Postgres) => AuthMethod::Postgres,
+            Method::Http(_) if matches!(voucher, Some(Voucher::Postgres)) => AuthMethod::Postgres,
             Method::Http(_) => AuthMethod::Http,
         };
         if let Method::Jwt(grant) = method

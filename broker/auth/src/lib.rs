@@ -22,7 +22,7 @@
 //! | `tenancy` | Which tenant a login belongs to. |
 //! | [`password`], [`scram`], `jwt`, `backend` | The checks. |
 //! | `acl`, `template`, `server` | Rules in JSON and in rows, placeholders and HTTP requests. |
-//! | `login`, `parties`, `error` | The input and the results. |
+//! | `login`, `demands`, `error` | The input and the results. |
 //! | [`oidc`] | The console's login by OpenID Connect, which shares `jwt` and `server`. |
 //! | [`import`] | Parsers for users and rules in files. |
 
@@ -30,6 +30,7 @@ mod acl;
 mod authenticator;
 mod backend;
 mod chain;
+mod demands;
 mod error;
 #[cfg(test)]
 mod fixture;
@@ -37,7 +38,6 @@ pub mod import;
 mod jwt;
 mod login;
 pub mod oidc;
-mod parties;
 pub mod password;
 mod queue;
 mod recheck;
@@ -50,10 +50,10 @@ mod workers;
 
 pub use authenticator::{Authenticator, Progress, Sections};
 pub use chain::Chain;
+pub use demands::Demands;
 pub use error::{Refusal, SetupError};
 pub use jwt::JwtKeys;
 pub use login::{Certificate, Login, Rights, Verdict, Voucher};
-pub use parties::TokenParties;
 pub use recheck::Watch;
 pub use tenancy::Tenancy;
 pub use workers::{Stats, Ticket};

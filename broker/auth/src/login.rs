@@ -6,8 +6,8 @@ use quorate_model::access::{Grant, Principal, UserName};
 use quorate_model::ids::Timestamp;
 use quorate_model::session::client_id::ClientId;
 
+use crate::demands::Demands;
 use crate::error::Refusal;
-use crate::parties::TokenParties;
 use crate::tenancy::Tenancy;
 
 /// A principal's name is qualified with its tenant. `Ok(None)` admits the client as anonymous, in
@@ -15,12 +15,12 @@ use crate::tenancy::Tenancy;
 pub type Verdict = Result<Option<Box<Principal>>, Refusal>;
 
 /// Which key or backend has admitted a client. Its principal does not tell.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Voucher {
-    /// The fingerprint of a JWT key in the configuration.
-    Key([u8; 8], TokenParties),
+    /// The fingerprint of a JWT key in the configuration, and the demands that the token meets.
+    Key([u8; 8], Demands),
     /// The fingerprint of a key from `auth.jwt.jwks_url`.
-    FetchedKey([u8; 8], TokenParties),
+    FetchedKey([u8; 8], Demands),
     Http,
     Postgres,
 }

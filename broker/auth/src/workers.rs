@@ -74,7 +74,7 @@ struct Admission {
 impl Ticket {
     /// The key or backend that has admitted the client, if any. Known once the verdict has arrived.
     pub fn voucher(&self) -> Option<Voucher> {
-        self.admission.voucher.get().copied()
+        self.admission.voucher.get().cloned()
     }
 }
 

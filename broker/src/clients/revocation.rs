@@ -129,6 +129,9 @@ impl RevocationHandler<'_> {
         let certificate = entry.connection.map_or(CertificateState::Valid, |key| {
             authorization::certificate_state(self.shared, self.connections, key)
         });
+        let settings = entry.connection.map_or(Ok(()), |key| {
+            authorization::check_certificate_settings(self.shared, self.connections, key, identity)
+        });
         if certificate == CertificateState::Doubtful
             || authorization::is_expiry_outdated(self.shared, self.connections, entry)
         {
@@ -157,6 +160,9 @@ impl RevocationHandler<'_> {
             sessions.disconnect(session, ReasonCode::NotAuthorized, connections, self.turn);
         } else if certificate == CertificateState::Missing {
             tracing::debug!("disconnecting client: its listener now requires a certificate");
+            sessions.disconnect(session, ReasonCode::NotAuthorized, connections, self.turn);
+        } else if let Err(detail) = settings {
+            tracing::debug!("disconnecting client: {detail}");
             sessions.disconnect(session, ReasonCode::NotAuthorized, connections, self.turn);
         }
         authorization::refresh(session, sessions, connections, self.shared, self.turn);

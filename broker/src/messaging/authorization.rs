@@ -42,7 +42,7 @@ pub(crate) fn is_authenticated(shared: &Shared, policy: &Policy, identity: &Iden
         return authenticator.allows_anonymous(listener, policy);
     };
     policy.accepts(principal)
-        && authenticator.upholds(listener, &principal.method, identity.voucher)
+        && authenticator.upholds(listener, &principal.method, identity.voucher.as_ref())
 }
 
 /// The tenant of a client that has logged in: its principal's, or else its listener's.
@@ -136,6 +136,40 @@ pub(crate) fn certificate_state(
     } else {
         CertificateState::Doubtful
     }
+}
+
+/// Fails if the listener's present settings would refuse the certificate with which a client has
+/// logged in as `identity`, or would take another name from it.
+pub(crate) fn check_certificate_settings(
+    shared: &Shared,
+    connections: &Connections,
+    key: ConnectionKey,
+    identity: &Identity,
+) -> Result<(), &'static str> {
+    let connection = connections.get(key);
+    let Some((_, names)) = connection.and_then(|connection| certificate(shared, connection)) else {
+        return Ok(());
+    };
+    let config = shared.listeners[usize::from(identity.listener)].config();
+    let Some(tls) = &config.tls else {
+        return Ok(());
+    };
+    if names.is_v1 && !tls.allow_v1_certificates {
+        return Err("the listener no longer accepts certificates of X.509 version 1");
+    }
+    if let Some(at_login) = identity.certificate_name
+        && names.get(at_login) != names.get(tls.certificate_name)
+    {
+        return Err("the listener now takes another name from the certificate");
+    }
+    if tls.require_tenant_ca {
+        let policy = shared.policy.get();
+        let authorities = identity.authorities.as_deref();
+        if !authorities.is_some_and(|authorities| authorities.have_owner(policy.tenants())) {
+            return Err("the listener now requires a certificate from the CA of a tenant");
+        }
+    }
+    Ok(())
 }
 
 /// Whether the chain that the client's handshake has verified is unexpired, and the listener still

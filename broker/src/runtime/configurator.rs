@@ -220,8 +220,13 @@ impl Configurator {
                 Some(new) if loses_ca(listener, new) => {
                     "loses a CA, which disconnects the clients with its certificates"
                 }
+                Some(new) if demands_more_of_certificates(&old, new) => {
+                    "checks certificates differently, which disconnects the clients that it would \
+                     refuse or rename"
+                }
                 Some(_) if authenticator.would_demand_more(index, &config.auth_jwt) => {
-                    "checks tokens more strictly, which disconnects the clients whose tokens fail"
+                    "checks tokens differently, which disconnects the clients that it would \
+                     refuse or rename"
                 }
                 Some(_) => continue,
             };
@@ -603,6 +608,16 @@ fn load_ca_removal(listener: &Listener, settings: &Settings) -> Option<Box<Loade
 fn requires_certificate(settings: &Settings) -> bool {
     let tls = settings.tls.as_ref();
     tls.is_some_and(|tls| tls.verify == Verify::Required)
+}
+
+fn demands_more_of_certificates(old: &Settings, new: &Settings) -> bool {
+    let (Some(old), Some(new)) = (&old.tls, &new.tls) else {
+        return false;
+    };
+    let renames = new.certificate_name != old.certificate_name;
+    let requires_tenant = new.require_tenant_ca && !old.require_tenant_ca;
+    let refuses_v1 = old.allow_v1_certificates && !new.allow_v1_certificates;
+    old.verify != Verify::None && (renames || requires_tenant || refuses_v1)
 }
 
 fn is_quic(settings: &Settings) -> bool {

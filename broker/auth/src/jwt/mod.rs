@@ -1,5 +1,6 @@
 //! Verifies JSON Web Tokens (RFC 7519) that are signed in the compact form.
 
+mod claims;
 mod key_set;
 mod keys;
 #[cfg(test)]
@@ -10,21 +11,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use claims::{met_demands, principal_name};
 use data_encoding::{BASE64_NOPAD, BASE64URL_NOPAD};
 use http::{Request, StatusCode, Uri};
 use key_set::{Fingerprint, KeySet, Keys};
 pub(crate) use keys::{Key, parse_key_set};
 use parking_lot::Mutex;
 use quorate_conf::{JwtConfig, TokenField, resolve_secret};
-use quorate_model::access::{Grant, Method, Principal, Tenants, UserName};
+use quorate_model::access::{Grant, Method, Principal, Tenants};
 use quorate_model::ids::{TenantId, Timestamp};
 use quorate_outbound::TlsOptions;
 use serde_json::{Map, Value};
 
 use crate::acl;
+use crate::demands::{Demands, NameRule};
 use crate::error::{Refusal, SetupError};
 use crate::login::{Login, Voucher, timestamp};
-use crate::parties::TokenParties;
 use crate::server::{ConfigKeys, Server};
 use crate::template::Template;
 
@@ -47,6 +49,7 @@ pub(crate) type Object = Map<String, Value>;
 pub(crate) struct Jwt {
     config: JwtConfig,
     claims: Vec<(String, Template)>,
+    demands: Demands,
     configured_keys: Keys,
     /// The last key set that was fetched successfully.
     fetched_keys: Arc<Mutex<Arc<KeySet>>>,
@@ -61,8 +64,7 @@ pub struct JwtKeys {
     has_key_server: bool,
     /// `None` until the first fetch.
     fetched: Option<BTreeSet<Fingerprint>>,
-    issuer: Option<String>,
-    audience: Option<String>,
+    demands: Demands,
     requires_exp: bool,
 }
 
@@ -178,6 +180,7 @@ impl Jwt {
         Ok(Some(Self {
             config: config.clone(),
             claims,
+            demands: Demands::of(config),
             configured_keys: Keys::new(configured_keys),
             fetched_keys: Arc::default(),
             key_server,
@@ -196,35 +199,32 @@ impl Jwt {
             configured: self.configured_keys.fingerprints.clone(),
             has_key_server: self.key_server.is_some(),
             fetched: self.fetched_keys.lock().upheld(),
-            issuer: self.config.issuer.clone(),
-            audience: self.config.audience.clone(),
+            demands: self.demands.clone(),
             requires_exp: self.config.require_exp,
         }
     }
 
-    /// Whether `new` demands an issuer, an audience or an expiry that this verifier does not.
+    /// Whether `new` could refuse or rename a client that this verifier admits, by its claims.
     pub(crate) fn demands_less_than(&self, new: &JwtConfig) -> bool {
-        let old = &self.config;
-        let has_new_issuer = new.issuer.is_some() && new.issuer != old.issuer;
-        let has_new_audience = new.audience.is_some() && new.audience != old.audience;
-        has_new_issuer || has_new_audience || (new.require_exp && !old.require_exp)
+        let has_new_expiry = new.require_exp && !self.config.require_exp;
+        has_new_expiry || !self.demands.include(&Demands::of(new))
     }
 
-    /// Whether the key that has admitted a client is still in force, and its token has the issuer,
-    /// audience and expiry that are now required.
-    pub(crate) fn upholds(&self, grant: &Grant, voucher: Voucher) -> bool {
-        let (Voucher::Key(key, parties) | Voucher::FetchedKey(key, parties)) = voucher else {
+    /// Whether the key that has admitted a client is still in force, and its token would now be
+    /// accepted with the same name and tenant.
+    pub(crate) fn upholds(&self, grant: &Grant, voucher: &Voucher) -> bool {
+        let (Voucher::Key(key, met) | Voucher::FetchedKey(key, met)) = voucher else {
             return false;
         };
         let lacks_expiry = self.config.require_exp && grant.expires.is_none();
-        if lacks_expiry || !parties.satisfy(&self.config) {
+        if lacks_expiry || !met.include(&self.demands) {
             return false;
         }
         let fetched = self.fetched_keys.lock();
         let awaits_key_set = matches!(voucher, Voucher::FetchedKey(..))
             && self.key_server.is_some()
             && !fetched.is_fetched();
-        awaits_key_set || self.configured_keys.fingerprints.contains(&key) || fetched.upholds(key)
+        awaits_key_set || self.configured_keys.fingerprints.contains(key) || fetched.upholds(*key)
     }
 
     /// `None` if there is no key set to fetch.
@@ -304,15 +304,13 @@ impl Jwt {
         }?;
         let claims = token.claims()?;
         let principal = self.check_claims(&claims, login, now);
-        let parties = TokenParties::new(&claims, &self.config);
+        let principal = principal.map_err(TokenError::Invalid)?;
+        let met = met_demands(&self.demands, &claims, login, &principal.name);
         let voucher = match signer.checked_sub(configured.keys.len()) {
-            None => Voucher::Key(configured.fingerprints[signer], parties),
-            Some(position) => Voucher::FetchedKey(fetched.fingerprints[position], parties),
+            None => Voucher::Key(configured.fingerprints[signer], met),
+            Some(position) => Voucher::FetchedKey(fetched.fingerprints[position], met),
         };
-        Ok(Verified {
-            principal: principal.map_err(TokenError::Invalid)?,
-            voucher,
-        })
+        Ok(Verified { principal, voucher })
     }
 
     fn check_claims(
@@ -345,7 +343,7 @@ impl Jwt {
                 return Err("a claim in auth.jwt.claims does not match");
             }
         }
-        let name = self.principal_name(claims, login);
+        let name = principal_name(NameRule::of(&self.config), claims, login);
         let name = name.ok_or("the claim in auth.jwt.username_claim holds no valid user name")?;
         let grant = Grant {
             is_superuser: false,
@@ -373,26 +371,6 @@ impl Jwt {
             Refusal::TenantMismatch => "its tenant is not that of the listener or the certificate",
             _ => "the claim in auth.jwt.tenant_claim names no tenant",
         })
-    }
-
-    /// Takes the name from the claim that `auth.jwt.username_claim` selects. Tokens issued for EMQX
-    /// often lack `sub`, the default. The name is then the CONNECT's user name if `auth.jwt.claims`
-    /// requires a claim to equal it, and otherwise `clientid:ID`. The caller must already have
-    /// checked `claims` against `auth.jwt.claims`.
-    fn principal_name(&self, claims: &Object, login: &Login) -> Option<UserName> {
-        match claims.get(&self.config.username_claim) {
-            Some(Value::String(name)) => UserName::external(name),
-            Some(Value::Number(number)) => UserName::external(&number.to_string()),
-            None if self.config.username_claim == "sub" => {
-                let mut expected = self.config.claims.values();
-                if expected.any(|value| value == "${username}") {
-                    UserName::external(login.user_name.as_deref()?)
-                } else {
-                    login.name_from_client_id()
-                }
-            }
-            _ => None,
-        }
     }
 }
 

@@ -257,6 +257,45 @@ fn token_without_a_subject_gets_no_unverified_name() {
 }
 
 #[test]
+fn login_is_upheld_if_new_settings_would_give_it_the_same_principal() {
+    let settings = [
+        ("sub", None),
+        ("user", None),
+        ("sub", Some("${username}")),
+        ("sub", Some("${clientid}")),
+        ("sub", Some("bob")),
+    ];
+    let verifiers = settings.map(|(username_claim, user): (&str, Option<&str>)| {
+        verifier(|config| {
+            config.secret = Some(Secret::new(SECRET));
+            config.username_claim = username_claim.to_owned();
+            let claim = user.map(|user| ("user".to_owned(), user.to_owned()));
+            config.claims.extend(claim);
+        })
+    });
+    for claims in [
+        json!({"user": "bob"}),
+        json!({"user": "device"}),
+        json!({"sub": "bob", "user": "bob"}),
+        json!({"sub": "alice", "user": ["bob", "device"]}),
+        json!({"sub": "alice", "user": "${username}"}),
+    ] {
+        let token = hs256(SECRET, &json!({"alg": "HS256"}), &claims);
+        let login = Login::sample(Some("bob"), Some(token.as_str()));
+        let logins = verifiers.iter().map(|old| old.verify(&login, NOW));
+        for before in logins.flatten() {
+            let grant = before.principal.grant().unwrap();
+            for (new, setting) in verifiers.iter().zip(settings) {
+                let after = new.verify(&login, NOW);
+                let is_same = after.is_ok_and(|after| after.principal == before.principal);
+                let is_upheld = new.upholds(grant, &before.voucher);
+                assert_eq!(is_upheld, is_same, "{claims} {setting:?}");
+            }
+        }
+    }
+}
+
+#[test]
 fn only_the_configured_field_is_searched_for_a_token() {
     let jwt = verifier(|config| {
         config.secret = Some(Secret::new(SECRET));

@@ -2,7 +2,7 @@
 
 use quorate_conf::CertificateName;
 use quorate_model::ids::Timestamp;
-use quorate_outbound::x509_v1::V1Certificate;
+use quorate_outbound::x509_v1::{V1Certificate, predates_v3};
 use rustls_pki_types::{CertificateDer, UnixTime};
 use webpki::EndEntityCert;
 use x509_parser::asn1_rs::{FromDer, SetOf};
@@ -34,6 +34,8 @@ pub struct ClientNames {
     pub(crate) chain: Box<[ChainLink]>,
     /// What a QUIC client has presented. Over TCP, the TLS layer keeps that.
     pub(crate) quic_certificates: Vec<CertificateDer<'static>>,
+    /// Whether it needs the listener's `allow_v1_certificates`.
+    pub is_v1: bool,
     /// How many certificates it has presented.
     pub certificate_count: usize,
     /// As of the end of the handshake. `None` if the CAs in force then did not accept it.
@@ -60,6 +62,7 @@ impl ClientNames {
         let (end_entity, intermediates) = chain.split_first()?;
         let mut names = Self::from_certificate(end_entity);
         names.chain = ChainLink::of_chain(end_entity, intermediates);
+        names.is_v1 = predates_v3(end_entity);
         names.certificate_count = chain.len();
         // Devices often still send a CA that has expired, which cannot be in the verified path.
         let started = Timestamp::new(started.as_secs().saturating_mul(1_000));

@@ -200,6 +200,7 @@ fn v1_certificate_names_its_client_only_if_the_listener_allows_it() {
     for version in [&TLS12, &TLS13] {
         let names = fixture.connect(&device, version).unwrap();
         assert_eq!(names.common_name.as_deref(), Some("device"));
+        assert!(names.is_v1);
     }
     fixture.config.allow_v1_certificates = false;
     fixture.assert_refuses(&device, "allow_v1_certificates");

@@ -178,6 +178,8 @@ impl ClaimHandler<'_> {
         if !authorization::confirm_certificate(shared, self.connections, key) {
             return refuse("the certificate has expired, or the listener no longer trusts its CA");
         }
+        authorization::check_certificate_settings(shared, self.connections, key, identity)
+            .map_err(|detail| (ReasonCode::NotAuthorized, detail))?;
         if !authorization::is_authenticated(shared, &shared.policy.get(), identity) {
             return refuse("the credentials are no longer valid");
         }

@@ -15,7 +15,7 @@ use quorate_auth::scram::{self, Step};
 use quorate_auth::{Certificate, Login, Progress, Refusal, Rights, Tenancy, Verdict};
 use quorate_conf::CertificateName;
 use quorate_listener::ClientNames;
-use quorate_model::access::{Policy, Tenants, UserName};
+use quorate_model::access::{Method, Policy, Tenants, UserName};
 use quorate_model::ids::TenantId;
 use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::codec::frame::Frame;
@@ -260,6 +260,8 @@ impl HandshakeHandler<'_> {
         let tls = config.tls.as_ref();
         let kind = tls.map_or(CertificateName::CommonName, |tls| tls.certificate_name);
         let names = connection.client_names();
+        pending.identity.certificate_name = names.map(|_| kind);
+        pending.has_password = !connect.password.unwrap_or_default().is_empty();
         let login = Login {
             client_id: pending.params.client_id.clone(),
             address: connection.peer,
@@ -375,6 +377,9 @@ impl HandshakeHandler<'_> {
         };
         pending.identity.tenant = tenant;
         pending.identity.principal = principal;
+        if !depends_on_certificate_name(&pending) {
+            pending.identity.certificate_name = None;
+        }
         pending.charge = None;
         match pending.params.enter_tenant(tenant) {
             Ok(()) => self.start_claim(key, pending),
@@ -740,6 +745,22 @@ fn tenancy(
         identity.authorities = Some(Box::new(Authorities::new(authorities, policy.tenants())));
     }
     Ok(tenancy)
+}
+
+/// Whether another name in its certificate could give an admitted client another principal.
+fn depends_on_certificate_name(pending: &PendingConnect) -> bool {
+    let Some(principal) = &pending.identity.principal else {
+        return false;
+    };
+    match principal.method {
+        Method::Certificate => true,
+        Method::Password(_) | Method::Jwt(_) => false,
+        // A backend falls back on that name. Without a password, the name precedes the backend.
+        Method::Http(_) => {
+            let has_own_name = pending.user_name.as_deref() == Some(principal.name.plain());
+            !has_own_name || !pending.has_password
+        }
+    }
 }
 
 fn begin_exchange(

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use quorate_auth::Voucher;
+use quorate_conf::CertificateName;
 use quorate_model::access::{Client, Principal, Tenants, UserName, WillAuthor};
 use quorate_model::ids::{TenantId, Timestamp};
 use quorate_model::session::client_id::ClientId;
@@ -22,6 +23,8 @@ pub(crate) struct Identity {
     pub(crate) tenant: TenantId,
     /// `None` unless the client has presented a certificate while tenants were in use.
     pub(crate) authorities: Option<Box<Authorities>>,
+    /// The listener's `certificate_name` at the login. `None` if it had no bearing on the principal.
+    pub(crate) certificate_name: Option<CertificateName>,
     pub(crate) address: IpAddr,
     /// The listener's index in `Listeners`.
     pub(crate) listener: u16,
@@ -42,6 +45,10 @@ impl Authorities {
         Self { key_hashes, owner }
     }
 
+    pub(crate) fn have_owner(&self, tenants: &Tenants) -> bool {
+        tenants.find_by_path(&self.key_hashes).is_some()
+    }
+
     /// Whether they have changed hands since the login, other than to the client's own `tenant`.
     pub(crate) fn have_left(&self, tenant: TenantId, tenants: &Tenants) -> bool {
         let owner = tenants.find_by_path(&self.key_hashes).map(|owner| owner.id);
@@ -56,6 +63,7 @@ impl Identity {
             voucher: None,
             tenant: TenantId::DEFAULT,
             authorities: None,
+            certificate_name: None,
             // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
             address: address.to_canonical(),
             listener,

@@ -100,6 +100,8 @@ pub(crate) struct PendingConnect {
     pub(crate) identity: Identity,
     /// The start of the CONNECT's user name, for the record of a refusal. It is unverified.
     pub(crate) user_name: Option<Box<str>>,
+    /// Whether the CONNECT has a password that is not empty.
+    pub(crate) has_password: bool,
     /// Held while the client waits to be authenticated or admitted.
     pub(crate) charge: Option<Charge>,
     /// The final data of enhanced authentication, to be sent in the CONNACK.
@@ -142,6 +144,7 @@ impl PendingConnect {
             deadline,
             identity,
             user_name: None,
+            has_password: false,
             charge: None,
             final_auth_data: None,
             expected_epoch: None,

@@ -270,23 +270,6 @@ fn change_that_disconnects_clients_needs_confirmation() {
 }
 
 #[test]
-fn stricter_login_warns_that_connected_clients_stay() {
-    let directory = tempfile::tempdir().unwrap();
-    let settings = vec![String::from("auth.jwt.secret=hunter2")];
-    let node = Node::start_serving(directory.path(), "single", settings);
-    for (setting, is_warned) in [
-        ("auth.jwt.username_claim name", true),
-        ("auth.jwt.tenant_claim tenant", true),
-        ("mqtt.max_inflight 64", false),
-    ] {
-        let set = node.cli(&format!("config set {setting}"));
-        set.expect_success();
-        let has_warning = set.stderr.contains("keep their login");
-        assert_eq!(has_warning, is_warned, "{setting}: {}", set.stderr);
-    }
-}
-
-#[test]
 fn change_that_takes_a_ca_from_a_listener_needs_confirmation() {
     let directory = tempfile::tempdir().unwrap();
     let ca = TestCa::generate();
