@@ -89,9 +89,9 @@ build() {
     cargo test --quiet --locked --workspace --no-run
 }
 
-# run_tests: runs the README's test command through .ci/test-runner, which selects packages by
-# TEST_PACKAGES. Prints the CPU time of each test executable and the slowest tests, and leaves the
-# total CPU time in `test_cpu_seconds`.
+# run_tests: runs the README's test command through .ci/test-runner, which selects tests by
+# TEST_PACKAGES and TEST_IGNORED_FOR. Prints the CPU time of each test executable and the slowest
+# tests, and leaves the total CPU time in `test_cpu_seconds`.
 run_tests() {
     local report=$TARGET_DIR/ci-test-times runner status=0
     runner=CARGO_TARGET_$(host_target | tr a-z- A-Z_)_RUNNER

@@ -80,6 +80,7 @@ fn qos_2_is_delivered_once_after_a_write_with_an_unknown_outcome() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn connect_overtakes_floods_of_subscriptions() {
     const FILTERS: usize = 10_000;
     let broker = single_reactor();
@@ -156,6 +157,7 @@ fn burst_with_a_large_fan_out_is_delivered_in_order() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn takeover_handles_a_bounded_part_of_a_flood_and_still_finds_its_disconnect() {
     const FLOOD: usize = 6_000;
     let broker = TestBroker::with_config(|config| {

@@ -158,6 +158,7 @@ fn resync_reclaims_more_sessions_than_fit_into_one_round() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn keep_alive_timeouts_beyond_one_round_wait_for_the_cluster() {
     const ROUND: usize = 2_048;
     let broker = TestBroker::with_config(|config| config.broker.threads = NonZeroU16::new(1));

@@ -147,6 +147,7 @@ fn session_cannot_be_taken_over_by_another_user() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn simultaneous_valid_logins_all_succeed() {
     let broker = TestBroker::with_config(|config| config.mqtt.max_sessions = Some(10_000));
     Users::add_to(&broker).set("fleet", mosquitto_hash("pencil", 1_000));

@@ -284,6 +284,7 @@ fn expect_suback(client: &mut Client, code: u8) {
 
 /// A node that has not applied the subscription would acknowledge messages that it misses.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn qos_1_suback_waits_until_visible_on_all_nodes() {
     for is_persistent in [false, true] {
         for filter in ["t", "$share/g/t"] {

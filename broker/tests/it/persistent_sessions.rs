@@ -302,6 +302,7 @@ fn addressed_message_is_delivered_after_the_node_id_has_changed() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn groups_that_overflow_a_record_get_no_qos_2_message_refused_and_all_receive_it() {
     let (broker, users) = broker_with_principals();
     broker.control_plane.enable_message_log();

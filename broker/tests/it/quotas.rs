@@ -103,6 +103,7 @@ fn client_has_few_shapes_but_many_filters_of_each() {
 
 /// These limits bound the step in which a session moves or ends.
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn session_is_limited_by_the_number_and_the_size_of_its_filters() {
     let broker = TestBroker::start();
     let [mut first, mut second] = ["a", "b"].map(|id| broker.client(Version::V5, id));
@@ -115,6 +116,7 @@ fn session_is_limited_by_the_number_and_the_size_of_its_filters() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn client_joins_thousands_of_groups_unless_their_names_are_long() {
     let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_subscriptions = 11_000);
     let [mut first, mut second] = ["a", "b"].map(|id| broker.client(Version::V5, id));

@@ -295,6 +295,7 @@ fn lost_claim_is_not_retried_for_a_closed_connection() {
 /// While commits are paused, backpressure stops reads from a client with too many pending
 /// subscriptions. Its keep-alive must not expire meanwhile.
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn backpressure_suspends_keep_alive() {
     const PACKETS: u16 = 60;
     let broker = TestBroker::with_config(|config| {

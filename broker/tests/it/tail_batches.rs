@@ -123,6 +123,7 @@ impl Fixture {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn tail_batch_that_spans_turns_keeps_its_order_and_the_cursors() {
     let fixture = Fixture::start();
     let mut quiet = fixture.subscriber("quiet", "quiet");

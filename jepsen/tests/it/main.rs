@@ -93,6 +93,7 @@ fn count_processes(pattern: &str) -> usize {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn run_with_killed_replicant_is_valid_and_can_be_rechecked() {
     let dir = tempfile::tempdir().unwrap();
     // The rate is low so that a busy machine still completes enough operations for a verdict.
@@ -140,6 +141,7 @@ fn run_with_mqtt_3_tls_and_both_roles_is_valid_and_reports_overrides() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn interrupted_run_keeps_history_and_cleans_up() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = jepsen_command(

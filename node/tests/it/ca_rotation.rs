@@ -39,6 +39,7 @@ fn issuer_serials(cluster: &Cluster) -> Vec<u32> {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn rotation_waits_for_a_core_that_is_down() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::form(base_dir.path(), 3);

@@ -20,6 +20,7 @@ fn writes_survive_joins_and_leaves() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn writes_survive_a_lost_disk() {
     run_fault_under_writes(|cluster, writer, _| replace_lost_disk(cluster, writer));
 }

@@ -175,6 +175,7 @@ fn core_with_a_lost_shard_rebuilds_itself() {
 
 /// The copy is one restart old, so its incarnation does not give it away.
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn core_restored_from_a_copy_rebuilds_itself() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::form(base_dir.path(), 3);
@@ -198,6 +199,7 @@ fn core_restored_from_a_copy_rebuilds_itself() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn wiped_core_rejoins_through_discovery() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = start_with_discovery(base_dir.path());
@@ -208,6 +210,7 @@ fn wiped_core_rejoins_through_discovery() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn core_with_a_damaged_identity_rejoins_through_discovery() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = start_with_discovery(base_dir.path());
@@ -233,6 +236,7 @@ fn replicant_with_a_damaged_identity_joins_again() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn corrupt_core_waits_for_a_quorum_and_rebuilds_without_loss() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(base_dir.path(), 3, 1);

@@ -149,24 +149,25 @@ fn admitting_core_crashes_after_changing_raft_membership() {
 }
 
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn leaving_leader_crashes_after_transferring_leadership() {
     leave_with_crash(true, "LeaveRetrying");
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn leaving_leader_crashes_after_its_removal() {
     leave_with_crash(true, "LeaveRemoved");
 }
 
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn leader_crashes_after_marking_follower_as_leaving() {
     leave_with_crash(false, "LeaveMarked");
 }
 
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn leader_crashes_after_changing_raft_membership_for_a_leave() {
     leave_with_crash(false, "RaftMembershipChanged");
 }

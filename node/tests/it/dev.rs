@@ -260,6 +260,7 @@ fn check_start_and_cleanup(arguments: &[&str], expected_names: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn console_link_authenticates_until_the_next_run() {
     let base_dir = dir_with_port_plan(1);
     let list_keys = |(url, key): &(String, String)| {
@@ -279,6 +280,7 @@ fn console_link_authenticates_until_the_next_run() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn demo_uses_every_feature_after_a_restart() {
     let base_dir = dir_with_port_plan(1);
     let core = base_dir.path().join("core1");
@@ -347,6 +349,7 @@ fn check_demo_objects(core: &Path) {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn nodes_exit_when_dev_is_killed() {
     let base_dir = dir_with_port_plan(2);
     let mut dev = DevProcess::start(&["--dir", path_str(&base_dir)]);
@@ -357,6 +360,7 @@ fn nodes_exit_when_dev_is_killed() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn dead_node_is_reported_and_not_restarted() {
     let base_dir = dir_with_port_plan(3);
     let dev = DevProcess::start(&["--dir", path_str(&base_dir)]);
@@ -375,6 +379,7 @@ fn dead_node_is_reported_and_not_restarted() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn cluster_in_explicit_dir_restarts_and_grows() {
     let _ports = lock_default_ports();
     let base_dir = tempfile::tempdir().unwrap();
@@ -421,6 +426,7 @@ fn set_flag_is_validated_and_passed_to_nodes() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn dev_fails_if_a_node_cannot_start() {
     let base_dir = dir_with_port_plan(2);
     let dir = base_dir.path().display().to_string();

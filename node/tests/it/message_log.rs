@@ -20,7 +20,7 @@ const SMALL_LOG: [&str; 2] = ["sessions.log_shards=1", "sessions.max_log_bytes=6
 
 /// None of the flooded sessions holds as much as half of the log.
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn only_the_largest_backlogs_pay_for_a_full_log() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::start_serving(directory.path(), "one", SMALL_LOG.map(String::from).into());
@@ -60,7 +60,7 @@ fn only_the_largest_backlogs_pay_for_a_full_log() {
 }
 
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn a_protected_backlog_refuses_only_its_own_messages_and_loses_none() {
     let directory = tempfile::tempdir().unwrap();
     let protection = "sessions.refuse_when_full=client:keeper";
@@ -121,7 +121,7 @@ fn group_is_protected_by_a_member_that_did_not_create_it() {
 
 /// The log is between the sizes at which its own refusals end and start.
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn end_of_a_refusal_in_a_tenant_starts_none_for_others() {
     let directory = tempfile::tempdir().unwrap();
     let protection = "sessions.refuse_when_full=['client:keeper', 'client:acme:billing']";
@@ -214,7 +214,7 @@ fn an_unloaded_session_resumes_with_its_messages() {
 }
 
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn backlogs_follow_their_shards_as_cores_join_and_leave() {
     let directory = tempfile::tempdir().unwrap();
     reserve_nodes(6);

@@ -26,6 +26,7 @@ const PAGE: PageRequest = PageRequest {
 };
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn any_node_observes_the_whole_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), 3, 3);

@@ -66,6 +66,7 @@ fn total_of_routes_counts_the_listed_filters() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn thousands_of_keys_that_begin_alike_are_paged() {
     const WINDOW: u16 = 16;
     let dir = tempfile::tempdir().unwrap();

@@ -181,6 +181,7 @@ fn join_without_token_is_refused() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn join_without_quorum_reports_the_cause_and_keeps_retrying() {
     let base_dir = tempdir().unwrap();
     let mut cluster = Cluster::form(base_dir.path(), 2);

@@ -139,7 +139,7 @@ impl AttackFixture {
 }
 
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn withstands_random_datagrams() {
     reserve_cpu();
     let fixture = AttackFixture::start();
@@ -148,7 +148,7 @@ fn withstands_random_datagrams() {
 }
 
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn withstands_half_open_handshakes() {
     reserve_cpu();
     let fixture = AttackFixture::start();
@@ -158,7 +158,7 @@ fn withstands_half_open_handshakes() {
 }
 
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn withstands_idle_connections() {
     reserve_cpu_if_full();
     let fixture = AttackFixture::start();
@@ -167,7 +167,7 @@ fn withstands_idle_connections() {
 }
 
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn withstands_four_gigabyte_frame() {
     reserve_cpu_if_full();
     let fixture = AttackFixture::start();
@@ -181,7 +181,7 @@ fn withstands_four_gigabyte_frame() {
 }
 
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn withstands_certificate_from_foreign_ca() {
     reserve_cpu_if_full();
     let fixture = AttackFixture::start();
@@ -197,7 +197,7 @@ fn withstands_certificate_from_foreign_ca() {
 }
 
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn withstands_wrong_protocols() {
     reserve_cpu_if_full();
     let fixture = AttackFixture::start();

@@ -73,6 +73,7 @@ async fn nothing_is_acknowledged_before_the_sync() {
 /// `limited_get_log_entries`, with which openraft reads entries to send to followers, returns at
 /// most `MAX_READ_BYTES`, but always at least one entry.
 #[tokio::test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn replication_reads_are_bounded() {
     const MAX_READ_BYTES: usize = 4 << 20;
     const ENTRY_BYTES: usize = 300_000;
@@ -105,6 +106,7 @@ async fn replication_reads_are_bounded() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn large_and_uncached_entries_are_read_back() {
     let directory = tempfile::tempdir().unwrap();
     let engine = Arc::new(SledEngine::open(directory.path()).unwrap());

@@ -38,6 +38,7 @@ async fn garbage_datagrams_are_ignored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn handshake_flood_does_not_lock_out_members() {
     let (peer, target) = start_pair();
     let connections = (0..400).map(|_| join(&target, Trust::AnyCa));

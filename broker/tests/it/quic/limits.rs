@@ -177,6 +177,7 @@ fn concurrent_streams_are_limited() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn output_for_unread_streams_is_bounded() {
     let fixture = QuicFixture::start();
     let mut transport = TransportConfig::default();

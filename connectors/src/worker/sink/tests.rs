@@ -541,6 +541,7 @@ async fn concurrency_stays_near_what_the_target_can_take() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn rate_stays_near_what_the_target_allows() {
     for (rate, burst, seconds, max_percent) in [
         (20, 0, 90, 40),
@@ -685,6 +686,7 @@ async fn bad_messages_under_many_client_ids_delay_no_bystander() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn window_full_of_bad_messages_is_read_past() {
     for (setup, publishers, messages, bytes) in [
         (SINGLE, 40, 40, 1_000_000),
@@ -730,6 +732,7 @@ async fn bystanders_overtake_more_bad_client_ids_than_the_window_holds() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn bystander_overtakes_many_bursts_that_saturate_the_target() {
     const PUBLISHERS: u32 = 100;
     const BURST: u32 = 180;
@@ -789,6 +792,7 @@ async fn unanswered_requests_from_many_addresses_leave_turns_for_a_split_batch()
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn batch_of_all_publishers_is_split_although_the_target_blames_itself() {
     for payload in [FORBIDDEN, THROTTLED] {
         for bad in [0, 7] {
@@ -805,6 +809,7 @@ async fn batch_of_all_publishers_is_split_although_the_target_blames_itself() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn parked_lanes_outlast_an_outage() {
     for fault in [Fault::Ambiguous, Fault::Overloaded, Fault::Unavailable] {
         let rig = Rig::new(BATCHED);
@@ -1006,6 +1011,7 @@ async fn messages_wait_while_everything_fails() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn closed_partition_gives_up_bad_messages_although_none_succeeds() {
     for (publishers, messages, payload, seconds) in [
         (1, 1, FAILING, 60),
@@ -1021,6 +1027,7 @@ async fn closed_partition_gives_up_bad_messages_although_none_succeeds() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn closed_partition_waits_for_the_end_of_an_outage() {
     for (fault, publishers, seconds) in [
         (Fault::Unavailable, 3, 3_600),

@@ -527,6 +527,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
+    #[ignore = "slow: run by .ci/full slow-tests"]
     fn index_agrees_with_a_list_of_all_messages(
         actions in prop::collection::vec(action(), 0..90),
         index_bytes in prop::sample::select(&[0, 200, AMPLE_INDEX_BYTES][..]),

@@ -1123,6 +1123,7 @@ fn new_leader_leaves_a_deferred_job_with_its_holder() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn uneven_backlogs_are_delivered_once_and_in_order_despite_failures_and_new_leaders() {
     for seed in 2..4_u64 {
         let random = |number: u64| stable_hash(seed, &number.to_le_bytes());

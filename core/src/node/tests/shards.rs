@@ -357,6 +357,7 @@ async fn two_full_disks_hold_publishes_but_keep_the_quorum() {
 /// Node 2 leaves while node 3 is still copying the shards. If node 2 left at once, the messages
 /// would have only one replica for a while.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn leave_waits_until_joining_core_has_the_messages() {
     let machines = ["one", "two", "three"].map(TestMachine::new);
     let node1 = start_single_node(&machines[0]).await;

@@ -59,6 +59,7 @@ async fn leader_with_a_hung_disk_hands_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn follower_with_a_hung_disk_reports_that_it_lags() {
     let (nodes, is_hung) = start_with_hung_disks(&[2]).await;
     is_hung.send_replace(true);

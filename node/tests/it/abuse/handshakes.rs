@@ -173,6 +173,7 @@ fn endless_http_headers_are_rejected() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn thousands_of_tls_handshakes_use_bounded_memory() {
     let mut fixture = Fixture::start("8s");
     let shared_fixture = &fixture;

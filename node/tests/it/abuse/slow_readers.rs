@@ -75,11 +75,13 @@ fn check_non_reading_publisher(qos: QoS) {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn qos_1_publisher_that_never_reads_gets_backpressure() {
     check_non_reading_publisher(QoS::AtLeastOnce);
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn qos_2_publisher_that_never_reads_gets_backpressure() {
     check_non_reading_publisher(QoS::ExactlyOnce);
 }
@@ -146,7 +148,7 @@ fn qos_1_subscribers_that_never_read_use_bounded_memory() {
 /// With a topic alias, an 8-byte PUBLISH stands for a 64 KB topic, so the node's output is far
 /// larger than its input.
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn topic_alias_amplification_uses_bounded_memory() {
     let mut target =
         TargetNode::start_cpu_heavy(&["mqtt.max_topic_levels=65535", "broker.threads=4"]);
@@ -186,6 +188,7 @@ fn topic_alias_amplification_uses_bounded_memory() {
 
 /// Each subscriber may hold 4.5 MB, so together they would take far more than the node's limit.
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn subscribers_that_never_acknowledge_are_shed_at_the_memory_limit() {
     const LIMIT_MB: u64 = 256;
     let mut target = TargetNode::start_cpu_heavy(&[&format!("node.max_memory={LIMIT_MB}MB")]);

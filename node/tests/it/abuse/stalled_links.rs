@@ -76,6 +76,7 @@ fn many_retained_messages_do_not_pile_up_for_a_stalled_subscriber() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn logged_message_is_not_copied_for_each_resuming_session() {
     let mut target = TargetNode::start(&["broker.threads=2"]);
     for number in 0..DEVICES {

@@ -22,6 +22,7 @@ fn with_seeds(node: Node, seeds: &[String]) -> Node {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn unsuitable_seeds_do_not_count_as_cores() {
     reserve_nodes(3);
     let dir = tempfile::tempdir().unwrap();
@@ -82,6 +83,7 @@ fn unsuitable_seeds_do_not_count_as_cores() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn version_cookie_and_name_mismatches_are_reported() {
     reserve_nodes(5);
     let dir = tempfile::tempdir().unwrap();

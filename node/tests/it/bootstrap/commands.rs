@@ -62,21 +62,25 @@ fn commands_with_static_discovery() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn commands_with_dns_discovery() {
     check_commands("dns");
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn commands_with_mcast_discovery() {
     check_commands("mcast");
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn commands_with_etcd_discovery() {
     check_commands("etcd");
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn commands_with_k8s_discovery() {
     check_commands("k8s");
 }

@@ -42,6 +42,7 @@ fn wait_for_members(node: &Node, count: usize) {
 
 /// Its broker's offsets would make it skip the other cluster's messages.
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn removed_replicant_enters_another_cluster_only_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     reserve_nodes(3);
@@ -72,6 +73,7 @@ fn removed_replicant_enters_another_cluster_only_after_a_restart() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn leaving_disables_discovery_until_reenabled() {
     let dir = tempfile::tempdir().unwrap();
     let mut cores = start_cores(dir.path(), 2, &[]);

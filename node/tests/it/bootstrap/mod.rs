@@ -180,6 +180,7 @@ fn cluster_forms_from_etcd_keys() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn cluster_forms_from_kubernetes_service() {
     let server = ApiServer::start();
     let fixture = ConcurrentStart::on_one_port("k8s");

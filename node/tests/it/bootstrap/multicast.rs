@@ -26,6 +26,7 @@ fn multicast_core(dir: &Path, name: &str, address: &str, settings: &[String]) ->
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn cores_wait_until_expected_count_is_reached() {
     reserve_nodes(3);
     let dir = tempfile::tempdir().unwrap();

@@ -414,7 +414,7 @@ fn back_up_and_restore(node: &Node, base_dir: &Path, name: &str) -> PeakMemory {
 
 /// Compares two sizes, because the fixed part of the memory depends on the build and the machine.
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn large_log_is_backed_up_and_restored_in_bounded_memory() {
     const SMALL_LOG_MESSAGES: usize = 60;
     const LARGE_LOG_MESSAGES: usize = 260;

@@ -171,6 +171,7 @@ fn join_needs_wipe_for_api_keys_and_undeclared_objects() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn waiting_join_keeps_the_messages_of_a_declared_queue() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::form(dir.path(), 2);

@@ -100,6 +100,7 @@ fn drain_can_check_that_its_node_is_safe_to_stop() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn rebalance_outlives_the_leader() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(directory.path(), 3, 2);

@@ -128,6 +128,7 @@ fn invalid_change_is_rejected_whole() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn listener_is_added_everywhere_or_nowhere_and_stops_no_late_node() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(directory.path(), 1, 2);
@@ -310,6 +311,7 @@ fn change_that_takes_a_ca_from_a_listener_needs_confirmation() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn sighup_reloads_the_file() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("quorate.toml");
@@ -359,6 +361,7 @@ fn sighup_reloads_the_file() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn reload_refuses_a_file_that_has_become_empty() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("quorate.toml");

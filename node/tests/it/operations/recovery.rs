@@ -95,6 +95,7 @@ fn expect_backlog_and_new_messages(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn one_survivor_of_three_recovers_and_shuts_out_the_others() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = cluster_with_backlog(directory.path(), 3);
@@ -138,7 +139,7 @@ fn one_survivor_of_three_recovers_and_shuts_out_the_others() {
 }
 
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn two_survivors_of_five_both_remain_members() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = cluster_with_backlog(directory.path(), 5);
@@ -163,7 +164,7 @@ fn two_survivors_of_five_both_remain_members() {
 }
 
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn replicants_rejoin_although_the_survivor_missed_their_start() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = cluster_with_backlog(directory.path(), 3);
@@ -197,7 +198,7 @@ fn replicants_rejoin_although_the_survivor_missed_their_start() {
 }
 
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn crash_during_recovery_leaves_either_the_old_or_the_new_state() {
     for (point, has_recovered) in [("RecoveryCopied", false), ("RecoverySwapped", true)] {
         let directory = tempfile::tempdir().unwrap();

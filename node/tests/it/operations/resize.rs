@@ -4,6 +4,7 @@ use crate::support::cluster::Cluster;
 use crate::support::wait::{ensure, wait_until};
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn topology_marks_the_shards_of_a_resize_that_waits_for_a_core() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(directory.path(), 3, 0);

@@ -181,6 +181,7 @@ fn check_refuses_files_that_a_core_would_not_apply() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn core_raises_an_alarm_while_another_file_is_in_force() {
     let dir = tempfile::tempdir().unwrap();
     let paths = [0, 1].map(|n| dir.path().join(format!("access{n}.toml")));
@@ -259,6 +260,7 @@ fn rule_that_never_matches_fails_the_check_and_raises_an_alarm() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn cores_apply_a_file_once_and_do_not_fight() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::form(dir.path(), 3);

@@ -321,6 +321,7 @@ fn replicant_that_missed_a_revocation_refuses_the_key() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn without_a_quorum_keys_and_logins_read_only_the_health() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), 2, 1);

@@ -123,6 +123,7 @@ fn assert_fails(response: &Response, status: u16, reason: &str) {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn login_starts_on_one_node_and_finishes_on_another() {
     let fixture = Fixture::start(3, 1);
     let cores = &fixture.cluster.cores;
@@ -375,6 +376,7 @@ fn failed_discovery_is_not_repeated_for_every_login() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn login_through_a_provider_without_a_quorum_reads_only_the_health() {
     let mut fixture = Fixture::start(3, 0);
     fixture.cluster.cores[1].kill();

@@ -7,6 +7,7 @@ const COOKIE: &str = "5f2d0c1b9a8e7d6c5b4a39281706f5e4";
 const SECRET: &str = "00112233445566778899aabbccddeeff";
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn replicant_secret_admits_replicants_but_not_cores() {
     let dir = tempfile::tempdir().unwrap();
     let new_node = |name: &str| Node::new(dir.path(), name);

@@ -82,6 +82,7 @@ pub(super) fn may_publish(client: &mut Client, topic: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn changes_hold_on_every_replicant_and_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), 3, 2);

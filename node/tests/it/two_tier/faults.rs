@@ -43,6 +43,7 @@ fn core_logs_a_disk_error_and_exits() {
 
 /// Like a container without a volume.
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn replicant_that_lost_its_data_directory_is_listed_once() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), 1, 1);
@@ -61,6 +62,7 @@ fn replicant_that_lost_its_data_directory_is_listed_once() {
 
 /// Like a cloned VM image. Both copies start with the same incarnation.
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn copy_of_a_running_replicant_exits_and_does_not_displace_it() {
     let dir = tempfile::tempdir().unwrap();
     reserve_nodes(4);

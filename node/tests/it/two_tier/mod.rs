@@ -46,6 +46,7 @@ fn messages_are_routed_between_nodes() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn shared_subscriptions_span_nodes() {
     with_cluster(1, |cluster| {
         routing::shared_subscription_delivers_once(cluster);
@@ -54,6 +55,7 @@ fn shared_subscriptions_span_nodes() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn shared_subscriptions_redeliver_when_members_depart() {
     with_cluster(1, |cluster| {
         routing::shared_subscription_redelivers_on_mass_disconnect(cluster);

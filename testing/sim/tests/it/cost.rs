@@ -37,6 +37,7 @@ fn is_within_bounds(kind: Option<Kind>, counts: Counts) -> bool {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full cost"]
 fn work_for_each_kind_of_message_and_when_idle_is_bounded() {
     let cost = cost::measure_kinds(100).unwrap();
     let mut rows = vec![(None, cost.per_idle_second)];

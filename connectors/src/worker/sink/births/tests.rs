@@ -601,6 +601,7 @@ fn data_of_unknown_nodes_and_devices_is_not_recorded() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn merging_of_events_changes_no_name() {
     let steps = [
         "NDATA/n 0",

@@ -24,7 +24,7 @@ pub(super) fn resize(sim: &Script, shards: u8) {
 /// The first generation's backlog takes many reads, and each later one's takes one. The consumers
 /// are offline for longer than a group waits for a member that hangs.
 #[test]
-#[ignore = "slow: run by .ci/full"]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn backlogs_are_delivered_in_order_across_generations() {
     run(cluster(1, 2), |sim| {
         let consumers = [("session", "t"), ("member", "$share/group/t")];

@@ -125,7 +125,7 @@ fn hanging_job_of_a_former_partition_holds_only_its_publisher() {
 }
 
 #[test]
-#[ignore = "slow: run by .ci/full"]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn job_of_any_partition_goes_to_the_idle_worker() {
     run(cluster(1, 2), |sim| {
         resize(sim, 2);
@@ -153,7 +153,7 @@ fn job_of_any_partition_goes_to_the_idle_worker() {
 
 /// Each worker finishes first in turn, so the third job is often at the other one's node.
 #[test]
-#[ignore = "slow: run by .ci/full"]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn job_that_waits_at_a_busy_worker_moves_to_one_that_finishes() {
     run(cluster(1, 2), |sim| {
         resize(sim, 2);
