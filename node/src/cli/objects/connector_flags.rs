@@ -65,7 +65,7 @@ impl<const IS_SINK: bool> OptionFlags<IS_SINK> {
             .collect();
         let mut options: Vec<OptionSpec> = kinds.iter().flat_map(|kind| kind.options()).collect();
         // The options of all kinds come last.
-        options.sort_by_key(|option| users(&kinds, *option).len() == kinds.len());
+        options.sort_by_cached_key(|option| users(&kinds, *option).len() == kinds.len());
         let mut flags: Vec<Flag> = Vec::new();
         for option in &options {
             if flags.iter().any(|flag| flag.option == option.name) {
