@@ -47,6 +47,23 @@ fn guarantees_and_defects_name_existing_tests() {
 }
 
 #[test]
+fn guarantees_mark_the_slow_tests() {
+    let slow = r#"#\[ignore = "slow: run by \.ci/full[^{]*?\bfn ([a-z0-9_]+)"#;
+    let slow = Regex::new(slow).unwrap();
+    let page = &FILES["docs/guarantees.md"];
+    let mut violations = Vec::new();
+    for (_, text) in files_ending_with(".rs") {
+        for test in slow.captures_iter(text) {
+            let code = format!("`{}`", &test[1]);
+            if page.split(&code).skip(1).any(|rest| !rest.starts_with('†')) {
+                violations.push(code);
+            }
+        }
+    }
+    assert_none("a test that runs only in .ci/full needs a †", &violations);
+}
+
+#[test]
 fn links_to_defects_resolve() {
     let anchor = Regex::new(r#"^\| <a id="([a-z0-9-]+)"></a>"#).unwrap();
     let lines = FILES["docs/defects.md"].lines();
