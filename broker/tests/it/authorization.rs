@@ -1031,6 +1031,7 @@ fn ban_disconnects_the_clients_that_it_matches() {
 
 /// A reactor visits 1,024 sessions per turn, and must go on without being woken.
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn sweep_reaches_every_session() {
     let cluster = Cluster::with_config(|config| {
         config.broker.threads = NonZeroU16::new(1);

@@ -19,6 +19,7 @@ const SESSIONS: usize = 30;
 const MESSAGES_PER_SESSION: u8 = 40;
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn lagging_sessions_share_reads_and_receive_their_backlog_in_order() {
     let broker = TestBroker::start();
     broker.control_plane.enable_message_log();

@@ -49,6 +49,7 @@ fn value() -> impl Strategy<Value = Option<Vec<u8>>> {
 
 proptest! {
     #[test]
+    #[ignore = "slow: run by .ci/full slow-tests"]
     fn behaves_like_a_btree_map_and_leaves_clones_alone(writes in vec((key(), value()), 0..600)) {
         let mut map = PackedMap::default();
         let mut reference = Reference::new();

@@ -15,6 +15,7 @@ use crate::support::wait::{ensure, wait_until};
 use crate::support::writer::Writer;
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn writes_survive_joins_and_leaves() {
     run_fault_under_writes(grow_and_shrink);
 }

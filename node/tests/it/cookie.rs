@@ -24,6 +24,7 @@ fn join_without_token(node: &Node, target: &Node) -> CommandOutput {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn node_with_matching_cookie_joins() {
     let base_dir = tempfile::tempdir().unwrap();
     let first = start_node(base_dir.path(), "core1", &[COOKIE_SETTING]);

@@ -60,6 +60,7 @@ fn assert_refuses_twice(node: &Node, error: &str) {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn single_core_refuses_to_start_after_a_flipped_byte() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(base_dir.path(), 1, 1);

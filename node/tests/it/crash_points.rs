@@ -104,6 +104,7 @@ fn leave_with_crash(leader_leaves: bool, point: &'static str) {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn joiner_crashes_after_persisting_its_intent() {
     join_with_crash(JOINER, "JoinIntentPersisted");
 }
@@ -114,11 +115,13 @@ fn joiner_crashes_after_admission() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn joiner_crashes_after_creating_its_store() {
     join_with_crash(JOINER, "JoinStoreCreated");
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn joiner_crashes_after_persisting_its_new_identity() {
     join_with_crash(JOINER, "JoinSwitched");
 }
@@ -139,6 +142,7 @@ fn admitting_core_crashes_before_proposing_admission() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn admitting_core_crashes_after_committing_admission() {
     join_with_crash(ADMITTING_CORE, "AdmitCommitted");
 }

@@ -97,6 +97,7 @@ fn unwritable_log_does_not_stop_the_node() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn core_that_was_set_up_forms_no_cluster_after_losing_its_data() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("quorate.toml");

@@ -405,6 +405,7 @@ fn cluster_in_explicit_dir_restarts_and_grows() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn set_flag_is_validated_and_passed_to_nodes() {
     let base_dir = dir_with_port_plan(1);
     let dev = DevProcess::start(&["--dir", path_str(&base_dir), "--set", "log.level=debug"]);

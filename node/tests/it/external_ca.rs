@@ -241,6 +241,7 @@ fn world_readable_key_causes_a_warning() {
 /// A node with no certificate files, or with files from another CA, is refused, and neither it nor
 /// the cluster is changed.
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn join_requires_mutually_trusted_certificates() {
     reserve_nodes(3);
     let base_dir = tempfile::tempdir().unwrap();
@@ -314,6 +315,7 @@ fn root_or_intermediate_ca_can_be_the_trust_anchor() {
 /// While one CA replaces another, nodes trust both, and `transport.ca` may list them in either
 /// order.
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn node_joins_during_ca_replacement() {
     reserve_nodes(3);
     let base_dir = tempfile::tempdir().unwrap();
@@ -331,6 +333,7 @@ fn node_joins_during_ca_replacement() {
 /// The core that the node joins through (core2) trusts the node's CA. The leader (core1) does not,
 /// because it started before that CA was added to `ca.pem`.
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn joiner_reports_that_the_leader_does_not_trust_it() {
     reserve_nodes(3);
     let base_dir = tempfile::tempdir().unwrap();
@@ -354,6 +357,7 @@ fn joiner_reports_that_the_leader_does_not_trust_it() {
 
 /// Several clusters may share a CA; their cluster IDs keep them apart.
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn clusters_sharing_a_ca_stay_separate() {
     reserve_nodes(3);
     let base_dir = tempfile::tempdir().unwrap();

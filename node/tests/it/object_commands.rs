@@ -84,6 +84,7 @@ fn objects_are_managed_audited_and_restored() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn publisher_at_fault_is_named_and_only_its_messages_are_resolved() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start_serving(dir.path(), "node", Vec::new());
@@ -491,6 +492,7 @@ fn declarations_are_applied_from_the_configuration_and_by_command() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn new_core_undoes_nothing_with_outdated_declarations() {
     let queue =
         |name: &str, topic: &str| format!("[[queue]]\nname = '{name}'\ntopics = ['{topic}']\n");

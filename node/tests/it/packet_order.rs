@@ -32,6 +32,7 @@ fn request_and_reply(requester: &mut Client, responder: &mut Client) {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn pipelined_request_gets_reply_from_another_node() {
     let base_dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(base_dir.path(), 1, 2);

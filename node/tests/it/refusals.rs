@@ -106,6 +106,7 @@ fn join_to_itself_is_refused() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn core_token_is_single_use() {
     let (base_dir, target, first) = start_pair();
     let token = target.create_core_token();
@@ -213,6 +214,7 @@ fn join_without_quorum_reports_the_cause_and_keeps_retrying() {
 /// After a timeout, the token may still be committed, although the operator never sees its secret.
 /// The error therefore gives the ID needed to revoke the token.
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn timed_out_token_creation_reports_the_token_id() {
     let base_dir = tempdir().unwrap();
     let mut cluster = Cluster::form(base_dir.path(), 2);

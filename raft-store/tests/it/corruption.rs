@@ -152,6 +152,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow: run by .ci/full slow-tests"]
     fn error_names_the_damaged_record(record_index in any::<prop::sample::Index>(), damage in damage_strategy()) {
         let (tree, key, value) = record_index.get(&records(healthy_engine())).clone();
         let damaged = damage.apply(value.clone());

@@ -82,6 +82,7 @@ async fn restart_resumes_at_last_point_with_its_membership() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn crash_between_batches_leaves_a_usable_chain() {
     let engine = Arc::new(MemoryEngine::new());
     let mut store = with_points(TestStore::open(&engine));

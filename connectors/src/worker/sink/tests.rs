@@ -629,6 +629,7 @@ async fn publisher_that_is_always_throttled_does_not_get_the_others_paced() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn floods_beyond_the_window_delay_no_bystander_and_survive_a_restart() {
     for publishers in [1, 40] {
         let batch_size = 120 / publishers as usize;
@@ -962,6 +963,7 @@ async fn bad_message_does_not_prolong_an_inherited_outage_of_a_lone_gateway() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn inherited_outage_continues_the_backoff_of_bypasses() {
     let rig = Rig::new(SINGLE);
     rig.inherit_outage().await;

@@ -105,6 +105,7 @@ async fn start_all(machines: &[Arc<TestMachine>]) -> Vec<Node> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn expected_number_of_cores_form_one_cluster() {
     let machines = create_machines(3);
     for machine in &machines {

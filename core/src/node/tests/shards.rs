@@ -466,6 +466,7 @@ async fn force_leave_of_the_only_shard_replica_is_refused() {
 
 /// Trimming discards the messages before an offset; purging then deletes their Raft entries.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run by .ci/full slow-tests"]
 async fn raft_log_is_purged_after_trim() {
     let machines = ["one", "two"].map(TestMachine::new);
     let node1 = start_single_node(&machines[0]).await;

@@ -135,6 +135,7 @@ fn partial_client_hello_times_out() {
 
 /// The node has sent its ServerHello, so it holds the full handshake state while it waits.
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn handshake_stalled_after_client_hello_times_out() {
     let fixture = Fixture::start("8s");
     let hello = client_hello(&fixture.tls_config);

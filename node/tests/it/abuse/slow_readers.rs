@@ -141,6 +141,7 @@ fn qos_0_subscribers_that_never_read_use_bounded_memory() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn qos_1_subscribers_that_never_read_use_bounded_memory() {
     check_non_reading_subscribers(QoS::AtLeastOnce);
 }

@@ -175,6 +175,7 @@ fn commands_with_manual_discovery() {
 /// `node init`, which creates a cluster, and `node join` work on a core that is still running
 /// discovery.
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn manual_init_and_join_override_discovery() {
     let dir = tempfile::tempdir().unwrap();
     let [mut first, mut second] =

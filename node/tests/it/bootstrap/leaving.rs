@@ -98,6 +98,7 @@ fn leaving_disables_discovery_until_reenabled() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn replicant_with_discovery_disabled_does_not_join() {
     let dir = tempfile::tempdir().unwrap();
     let mut core = new_core(dir.path(), "core1");

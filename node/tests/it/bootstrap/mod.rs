@@ -213,6 +213,7 @@ fn cluster_forms_by_multicast() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn new_cluster_serves_no_clients_until_the_expected_cores_vote() {
     let dir = tempfile::tempdir().unwrap();
     let mut cores = ["core1", "core2"].map(|name| new_core(dir.path(), name));

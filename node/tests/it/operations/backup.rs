@@ -319,6 +319,7 @@ fn damaged_backups_and_used_directories_are_refused() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn replicant_of_the_original_cluster_cannot_join_the_restored_one() {
     let directory = tempfile::tempdir().unwrap();
     let base_dir = directory.path();
@@ -341,6 +342,7 @@ fn replicant_of_the_original_cluster_cannot_join_the_restored_one() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn replicant_does_not_stay_ready_when_its_cores_are_rolled_back() {
     let directory = tempfile::tempdir().unwrap();
     let base_dir = directory.path();

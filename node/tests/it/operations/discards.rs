@@ -26,6 +26,7 @@ fn assert_asks(node: &Node, line: &str, loss: &str) {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn changes_ask_only_if_they_would_discard_messages() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start_serving(dir.path(), "solo", Vec::new());

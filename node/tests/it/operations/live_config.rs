@@ -217,6 +217,7 @@ fn authenticator_is_not_removed_behind_the_back_of_a_stopped_node() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn authenticator_with_conflicting_values_does_not_use_the_keys_of_its_file() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(directory.path(), 1, 0);

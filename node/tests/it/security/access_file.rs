@@ -305,6 +305,7 @@ fn cores_apply_a_file_once_and_do_not_fight() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn new_core_applies_a_different_file_only_once_it_changes() {
     let dir = tempfile::tempdir().unwrap();
     let current = dir.path().join("current.toml");

@@ -143,6 +143,7 @@ fn load_balancer_probes_need_neither_key_nor_host() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn replicant_forwards_changes_only_with_a_key() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), 2, 1);
@@ -218,6 +219,7 @@ fn replicant_forwards_changes_only_with_a_key() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn replicant_socket_changes_data_only_with_an_admin_key() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), 1, 1);

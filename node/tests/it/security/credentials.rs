@@ -51,6 +51,7 @@ fn connect_tls(address: SocketAddr, config: Arc<ClientConfig>, id: &str) -> Clie
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn reload_disconnects_clients_with_revoked_certificates() {
     let dir = tempfile::tempdir().unwrap();
     let ca = TestCa::generate();

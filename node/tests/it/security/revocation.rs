@@ -21,6 +21,7 @@ fn publish(client: &mut Client, topic: &str) {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn stolen_credentials_leave_nothing_behind() {
     let dir = tempfile::tempdir().unwrap();
     let settings = vec![format!("auth.jwt.secret={JWT_SECRET}")];

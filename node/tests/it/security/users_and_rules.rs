@@ -182,6 +182,7 @@ fn ban_waits_for_the_lease_of_a_paused_replicant() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn revocation_waits_for_the_lease_of_a_paused_replicant() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), 1, 2);

@@ -100,6 +100,7 @@ fn copy_of_a_running_replicant_exits_and_does_not_displace_it() {
 /// Pauses a replicant and floods its subscriber. Every publish is acknowledged, the subscriber is
 /// disconnected with a reason, and the node serves again.
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn paused_replicant_recovers_from_a_flood() {
     const FLOOD_MESSAGES: u16 = 160;
     reserve_cpu_if_full();
@@ -174,6 +175,7 @@ fn replicants_report_that_a_core_relays_their_messages() {
 /// Without a core, the replicant with `cluster.isolation=serve` keeps serving. The other one is
 /// fenced, and redirects its clients after `cluster.isolation_grace` once it is alone.
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn isolation_settings_decide_what_a_replicant_does_without_a_lease() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), 1, 0);

@@ -41,6 +41,7 @@ fn replicant_without_token_or_secret_fails_to_start() {
 
 /// A rejected replicant keeps retrying but logs the reason only once, and never becomes a member.
 #[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
 fn replicant_with_wrong_token_or_cluster_name_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let core = Node::start_standalone(dir.path(), "core1");

@@ -452,6 +452,7 @@ fn largest_client_of_a_user_makes_room_for_the_others() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn sinks_of_one_tenant_leave_room_for_other_tenants() {
     let cores = Cores::default();
     let large = "x".repeat(1_000_000);

@@ -43,6 +43,7 @@ fn planned_stops_meet_the_availability_table() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn leader_that_can_only_send_is_replaced_within_one_election() {
     let traffic = run_with_traffic(every_operation(), |sim| {
         let leader = sim.leader();

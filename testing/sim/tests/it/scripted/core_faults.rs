@@ -156,6 +156,7 @@ fn traffic_survives_quorum_loss() {
 
 /// The core rejoins within its process, while it still serves feeds for its previous incarnation.
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn traffic_survives_a_core_that_is_marked_down_and_rejoins() {
     let mut plan = plan();
     // Only a core that serves clients has a lease.

@@ -118,6 +118,7 @@ fn retransmitted_qos_2_message_is_retained_once() {
 /// The former owner is cut off with the append until the shard has forgotten the ended session. The
 /// append waits behind its retain command, so the node's next incarnation sends it.
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn late_append_for_a_forgotten_session_is_not_stored_again() {
     run(cluster(1, 2), |sim| {
         let mut subscribers = subscribe(sim);
@@ -193,6 +194,7 @@ fn addressed_will_precedes_the_next_connection_on_a_node_whose_tail_lags() {
 
 /// No cursor holds the message back, so only the grace period does.
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn addressed_message_waits_for_a_paused_node_and_is_trimmed_later() {
     run(cluster(1, 2), |sim| {
         let mut subscriber = sim.subscribed(2, "plain", TOPIC);

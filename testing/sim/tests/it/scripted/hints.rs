@@ -49,6 +49,7 @@ fn subscriber_is_disconnected_if_its_buffered_messages_are_lost() {
 /// A rejoin removes the QoS 0 messages that are buffered, but an idle link must not put that off
 /// until it has a new one.
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn first_qos_0_message_after_a_rejoin_is_forwarded() {
     for (publisher_node, cores_serve) in [(4, false), (2, true)] {
         let mut plan = cluster(3, 2);

@@ -35,6 +35,7 @@ fn expect_delivery(sim: &Script, limit_ms: u64, publisher: &mut Client, subscrib
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn quiescent_shard_keeps_its_leader_and_fails_over_within_one_election() {
     run(cluster(3, 2), |sim| {
         let mut subscriber = sim.connect_persistent(4, "subscriber");

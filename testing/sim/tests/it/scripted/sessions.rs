@@ -93,6 +93,7 @@ fn sessions_survive_a_power_loss_on_all_nodes() {
 
 /// Two more cores join as the traffic starts, and take over some replicas of the shards.
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn invariants_hold_while_shards_move() {
     let mut plan = cluster(5, 2);
     plan.late_cores = 2;

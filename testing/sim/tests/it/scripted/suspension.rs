@@ -55,6 +55,7 @@ fn client_of_a_failed_leader_is_back_within_two_seconds() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn core_with_a_slow_disk_holds_up_subscriptions_for_at_most_two_seconds() {
     let mut plan = cluster(3, 0);
     plan.cores_serve = true;
@@ -238,6 +239,7 @@ fn paused_node_delivers_the_last_message_of_a_client_that_has_left() {
 
 /// A suspension would let a takeover publish a will whose DISCONNECT has yet to be committed.
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn healthy_replicant_is_not_suspended_when_an_outage_of_the_cores_ends() {
     run(cluster(3, 2), |sim| {
         let outages = [

@@ -32,6 +32,7 @@ fn check_voters(sim: &Script) -> usize {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn voters_stay_spread_while_replicas_move() {
     let plan = FullClusterPlan {
         has_zones: true,
@@ -50,6 +51,7 @@ fn voters_stay_spread_while_replicas_move() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn lost_zone_delays_a_puback_by_one_election() {
     let mut plan = FullClusterPlan {
         has_zones: true,

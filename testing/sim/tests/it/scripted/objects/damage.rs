@@ -140,6 +140,7 @@ fn cores_repair_each_other_from_the_only_copy_of_each_entry() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn damaged_snapshot_points_are_computed_again() {
     run(plan(), |sim| {
         leave_session(sim, "device", "s/#");
@@ -182,6 +183,7 @@ fn entry_is_not_discarded_while_a_replica_may_have_it() {
 
 /// Core 3 has never received the entry, and can catch up only once it has been discarded.
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn discarding_a_lost_entry_costs_only_its_messages() {
     run(plan(), |sim| {
         leave_session(sim, "device", "s/#");
