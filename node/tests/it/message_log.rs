@@ -218,10 +218,12 @@ fn an_unloaded_session_resumes_with_its_messages() {
 fn backlogs_follow_their_shards_as_cores_join_and_leave() {
     let directory = tempfile::tempdir().unwrap();
     reserve_nodes(6);
-    let founder = Node::new(directory.path(), "core1").with(["sessions.log_shards=4"]);
+    // By default, the fifth core would give each shard five replicas, and none would have to move.
+    let core = |name| Node::new(directory.path(), name).with(["sessions.log_replicas=3"]);
+    let founder = core("core1").with(["sessions.log_shards=4"]);
     let mut cluster = Cluster::new(vec![founder.started()]);
     for name in ["core2", "core3"] {
-        cluster.add(Node::start_standalone(directory.path(), name));
+        cluster.add(core(name).started());
     }
     cluster.add_replicant(cluster.new_replicant(directory.path(), "rep1"));
     let address = cluster.address(0);
@@ -231,7 +233,8 @@ fn backlogs_follow_their_shards_as_cores_join_and_leave() {
         (id, connect_v5(address, &format!("publisher-{id}")))
     });
     let mut published = 0;
-    // Publishes until the cores store the given numbers of shards, in any order.
+    // Publishes until the cores store the given numbers of shards, in any order. A core's object
+    // shards count as one.
     let mut publish_until = |cluster: &Cluster, expected: &[usize]| {
         wait_until("the shards have moved", || {
             for (id, publisher) in &mut publishers {
@@ -254,9 +257,10 @@ fn backlogs_follow_their_shards_as_cores_join_and_leave() {
     };
     publish_until(&cluster, &[5, 5, 5]);
     for name in ["fourth", "fifth"] {
-        cluster.add(Node::start_standalone(directory.path(), name));
+        cluster.add(core(name).started());
     }
-    publish_until(&cluster, &[3, 3, 3, 3, 3]);
+    // Each set of shards is spread by itself: 12 replicas of session shards, and the object shards.
+    publish_until(&cluster, &[3, 3, 3, 4, 4]);
     for _ in 0..2 {
         cluster.remove(0).cli("node leave").expect_success();
     }

@@ -8,13 +8,20 @@ use quorate_admin::api::{
 
 use super::wait_serving;
 use crate::support::cluster::Cluster;
+use crate::support::load::reserve_nodes;
 use crate::support::mqtt::{expect_numbers, offline_session, publish_numbers, resume};
 use crate::support::node::Node;
 use crate::support::wait::{ensure, wait_for_value, wait_until};
 
-/// A cluster with one replicant, in which the session `device` has 100 queued messages.
-fn cluster_with_backlog(base_dir: &Path, cores: usize) -> Cluster {
-    let cluster = Cluster::start(base_dir, cores, 1);
+/// Three cores and one replicant.
+fn cluster_with_backlog(base_dir: &Path) -> Cluster {
+    let cluster = Cluster::start(base_dir, 3, 1);
+    queue_backlog(&cluster, base_dir);
+    cluster
+}
+
+/// Queues 100 messages for the session `device`.
+fn queue_backlog(cluster: &Cluster, base_dir: &Path) {
     wait_until("every shard has three replicas", || {
         let output = cluster.cores[0].cli("cluster topology --json");
         let topology: Topology =
@@ -30,8 +37,7 @@ fn cluster_with_backlog(base_dir: &Path, cores: usize) -> Cluster {
     });
     offline_session(cluster.address(0), "device");
     publish_numbers(cluster.address(0), "device", 0..100);
-    catch_up(&cluster, base_dir, "backlog");
-    cluster
+    catch_up(cluster, base_dir, "backlog");
 }
 
 /// A backup completes only once its core has caught up with every group of which it is a member.
@@ -98,7 +104,7 @@ fn expect_backlog_and_new_messages(cluster: &Cluster) {
 #[ignore = "slow: run by .ci/full slow-processes"]
 fn one_survivor_of_three_recovers_and_shuts_out_the_others() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = cluster_with_backlog(directory.path(), 3);
+    let mut cluster = cluster_with_backlog(directory.path());
     let refused = cluster.cores[0].cli("cluster recover --yes");
     assert!(refused.expect_failure(77).contains("nothing to recover"));
     // Without a backlog, it stays in the replicant's memory.
@@ -142,7 +148,15 @@ fn one_survivor_of_three_recovers_and_shuts_out_the_others() {
 #[ignore = "slow: run by .ci/full slow-processes"]
 fn two_survivors_of_five_both_remain_members() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = cluster_with_backlog(directory.path(), 5);
+    reserve_nodes(6);
+    // By default, the fifth core would give each shard five replicas.
+    let core = |name| Node::new(directory.path(), name).with(["sessions.log_replicas=3"]);
+    let mut cluster = Cluster::new(vec![core("core1").started()]);
+    for name in ["core2", "core3", "core4", "core5"] {
+        cluster.add(core(name).started());
+    }
+    cluster.add_replicant(cluster.new_replicant(directory.path(), "rep1"));
+    queue_backlog(&cluster, directory.path());
     let _lost = lose(&mut cluster, 3);
     let output = cluster.cores[0].cli("cluster recover --dry-run --json");
     let plan: RecoveryPlan = serde_json::from_str(output.expect_success()).unwrap();
@@ -167,7 +181,7 @@ fn two_survivors_of_five_both_remain_members() {
 #[ignore = "slow: run by .ci/full slow-processes"]
 fn replicants_rejoin_although_the_survivor_missed_their_start() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = cluster_with_backlog(directory.path(), 3);
+    let mut cluster = cluster_with_backlog(directory.path());
     let late = cluster.new_replicant(directory.path(), "late");
     catch_up(&cluster, directory.path(), "token");
     cluster.cores[2].kill();
@@ -202,7 +216,7 @@ fn replicants_rejoin_although_the_survivor_missed_their_start() {
 fn crash_during_recovery_leaves_either_the_old_or_the_new_state() {
     for (point, has_recovered) in [("RecoveryCopied", false), ("RecoverySwapped", true)] {
         let directory = tempfile::tempdir().unwrap();
-        let mut cluster = cluster_with_backlog(directory.path(), 3);
+        let mut cluster = cluster_with_backlog(directory.path());
         let _lost = lose(&mut cluster, 2);
         let core = &mut cluster.cores[0];
         core.kill();
