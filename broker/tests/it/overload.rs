@@ -162,8 +162,7 @@ fn takeover_handles_a_bounded_part_of_a_flood_and_still_finds_its_disconnect() {
     const FLOOD: usize = 6_000;
     let broker = TestBroker::with_config(|config| {
         config.broker.threads = NonZeroU16::new(1);
-        // With the default limit, a debug build can still be delivering the flood when the
-        // successor stops waiting for its CONNACK.
+        // The default limit would add eight turns' work.
         config.slices.last_input_work = 10_000;
     });
     let mut observer = broker.subscriber(Version::V5, "observer", "t", QoS::AtMostOnce);
@@ -182,13 +181,17 @@ fn takeover_handles_a_bounded_part_of_a_flood_and_still_finds_its_disconnect() {
     packets.push(Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
     flooder.send_bytes(&encode_all(Version::V5, &packets));
 
-    let mut successor = broker.client(Version::V5, "flooder");
-    successor.publish(&message("t", QoS::AtMostOnce, b"end"));
+    // The CONNACK takes several full turns, which are slow in a debug build. The observer gets
+    // messages in each of them, so no read has to wait for more than one.
+    let mut successor = broker.send_connect(&Connect::new(Version::V5, "flooder"));
+    successor.send_publish(&message("t", QoS::AtMostOnce, b"end"));
     let mut received = 0;
     while observer.receive().as_publish().payload.is_empty() {
         received += 1;
     }
     assert!(received < FLOOD, "{received}");
+    successor.expect_accepted();
+    successor.expect_nothing_pending();
     watcher.expect_nothing_pending();
 }
 
