@@ -297,6 +297,21 @@ fn silent_flood_does_not_use_up_the_connect_rate() {
 }
 
 #[test]
+fn connections_that_close_without_sending_do_not_use_up_the_connect_rate() {
+    for linger in [None, Some(Duration::ZERO)] {
+        let mut listener = tcp_listener();
+        listener.common.max_connect_rate = NonZeroU32::new(4);
+        let broker = TestBroker::with_listeners(vec![listener]);
+        // In order of arrival, these would take 50 s.
+        for socket in silent_flood(&broker, 200) {
+            // Without lingering, the close is a reset.
+            socket.set_linger(linger).unwrap();
+        }
+        connect_client(broker.address, "bystander");
+    }
+}
+
+#[test]
 fn silent_flood_behind_a_proxy_does_not_use_up_the_connect_rate() {
     let mut listener = tcp_listener();
     listener.common.proxy_protocol = true;
