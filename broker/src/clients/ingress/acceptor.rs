@@ -6,7 +6,7 @@
 //!
 //! The kernel's queue is first in, first out, so a connection that waits holds up all behind it.
 //! Once that has lasted for a while, the connections of a flooding address *give way*: each is
-//! closed if another follows it.
+//! closed if another follows it. A connection that has ended without sending anything never waits.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -100,6 +100,15 @@ fn peek_proxy_source(socket: &TcpStream) -> Option<SocketAddr> {
     header.source
 }
 
+/// Whether the client has closed or reset the connection without sending anything. One that has
+/// sent something must be served even so, because a PUBLISH may follow its CONNECT.
+fn has_ended_without_input(socket: &TcpStream) -> bool {
+    match socket.peek(&mut [0; 1]) {
+        Ok(length) => length == 0,
+        Err(error) => error.kind() == io::ErrorKind::ConnectionReset,
+    }
+}
+
 impl AcceptState {
     /// Returns when the next connection may be accepted, or `None` if that is now.
     fn throttled_until(
@@ -190,6 +199,9 @@ impl AcceptHandler<'_> {
                 self.on_tcp_accepted(listener, socket, peer);
                 continue;
             };
+            if has_ended_without_input(&socket) {
+                continue;
+            }
             if let Some((address, cause)) = self.must_give_way(listener, &socket, peer)
                 && let Some(next) = self.accept_socket(listener)
             {
