@@ -302,6 +302,29 @@ def test_trigger_sees_every_row_of_an_upsert(rig, postgres, options):
     rig.assert_dead_letters(sink)
 
 
+def test_upserts_of_keys_in_opposite_orders_do_not_deadlock(rig, postgres):
+    # A sequence also counts the rows of aborted transactions.
+    postgres.query(
+        f"CREATE TABLE {rig.name} (k text PRIMARY KEY, n integer); CREATE SEQUENCE {rig.name}_rows"
+    )
+    count = f"PERFORM nextval('{rig.name}_rows')"
+    add_trigger(rig, postgres, f"{count}; IF NEW.n = 2 THEN PERFORM pg_sleep(2); END IF")
+    sql = f'FOREACH payload.items DO item.k AS k, item.n AS n FROM "{rig.topic}"'
+    options = {"upsert_key": "k", "upsert_version": "n", "batch_delay": "1ms"}
+    sink = rig.sink(postgres.url, table=rig.name, sql=sql, **options)
+    other = rig.client()
+
+    def attempted_rows():
+        return int(postgres.query(f"SELECT last_value FROM {rig.name}_rows")[0][0])
+
+    rig.publish({"items": [{"k": "a", "n": 1}, {"k": "b", "n": 2}]})
+    sink.wait_until("is between the rows", lambda: attempted_rows() >= 2)
+    other.publish(rig.topic, {"items": [{"k": "b", "n": 3}, {"k": "a", "n": 4}]})
+    sink.wait_drained()
+    assert read_rows(rig, postgres) == [["a", "4"], ["b", "3"]]
+    assert attempted_rows() == 4
+
+
 def test_row_for_which_a_trigger_misses_a_table_becomes_a_dead_letter(rig, postgres):
     sink = table_sink(rig, postgres, "payload text", "payload", max_attempts="2")
     add_trigger(rig, postgres, "IF NEW.payload = 'bad' THEN PERFORM FROM missing; END IF")
