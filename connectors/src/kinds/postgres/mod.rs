@@ -6,10 +6,12 @@
 //! - `presence`: reads and corrects a table of clients.
 //! - `values`: converts a message to a row.
 //! - `plan`: writes the statements.
+//! - `locks`: keeps concurrent upserts from deadlocking.
 //! - `pool`: the connections.
 //! - `errors`: tells a bad row from a bad server.
 
 mod errors;
+mod locks;
 mod plan;
 mod pool;
 mod presence;
@@ -22,12 +24,14 @@ use std::time::Duration;
 
 use futures::future::{join, join3};
 use parking_lot::Mutex;
+use quorate_model::stable_hash::stable_hash;
 use tokio::time::Instant;
 use tokio_postgres::Error;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 
 use self::errors::{blame_server, blames_statement, classify, may_blame_row, rejection};
+use self::locks::{KeyLocks, Keys};
 use self::plan::{
     Conflict, DESCRIBE, Description, LIST_REJECTED, Plan, TABLE, TableSpec, UPSERT_KEY,
     UPSERT_VERSION,
@@ -75,6 +79,7 @@ type Rejections = BTreeMap<usize, Outcome>;
 
 struct PostgresSink<'a> {
     pool: Pool,
+    locks: KeyLocks,
     tables: PerEdition<Table<'a>>,
     current: EditionId,
     order: Order,
@@ -109,13 +114,16 @@ fn open(settings: &Settings) -> OpenedSink<'_> {
     })?;
     let current = settings.current_edition();
     tables[current].schema_fault = Fault::Unavailable;
+    let timeout = settings.duration(TIMEOUT)?;
     Ok(Box::new(PostgresSink {
         pool: Pool::new(settings)?,
+        // The server may then wait for a lock for half the timeout, and must still respond in time.
+        locks: KeyLocks::new(timeout / 3),
         tables,
         current,
         order,
         is_shared_table: settings.is_on(SHARED_TABLE)?,
-        timeout: settings.duration(TIMEOUT)?,
+        timeout,
         max_rows: Mutex::new(MAX_ROWS),
     }))
 }
@@ -148,7 +156,8 @@ impl Sink for PostgresSink<'_> {
             };
             let connection = self.pool.take().await?;
             let started = Instant::now();
-            let result = self.tables[first.edition].write(&connection, request).await;
+            let table = &self.tables[first.edition];
+            let result = table.write(&connection, &self.locks, request).await;
             let fault = result.as_ref().err().map(|error| error.fault);
             if matches!(fault, None | Some(Fault::Stalled)) {
                 let mut max_rows = self.max_rows.lock();
@@ -193,6 +202,7 @@ impl Table<'_> {
     async fn write<'a>(
         &self,
         connection: &Connection,
+        locks: &KeyLocks,
         request: &[&'a Delivery<'a>],
     ) -> Result<(), SendError> {
         let plan = match self.plan_within(PLAN_LIFETIME) {
@@ -204,7 +214,12 @@ impl Table<'_> {
             return Ok(());
         }
         sort_by_key(&mut rows, &plan);
+        let guard = match keys_to_lock(&rows, &plan) {
+            Some(keys) => Some(locks.acquire(keys).await?),
+            None => None,
+        };
         let mut inserted = self.insert(connection, &plan, &rows).await;
+        drop(guard);
         let is_all_rejected = match &inserted {
             Ok(rejections) => rejections.len() == rows.len(),
             Err(error) => error.fault == Fault::Rejected,
@@ -421,6 +436,30 @@ fn sort_by_key(rows: &mut [Row<'_>], plan: &Plan) {
             .or_insert_with(first_key);
     }
     rows.sort_by_cached_key(|(delivery, _)| first_keys.get(&delivery.message.publisher()));
+}
+
+/// `None` if the requests are not concurrent, or [`sort_by_key`] sorts each of them completely.
+fn keys_to_lock(rows: &[Row<'_>], plan: &Plan) -> Option<Keys> {
+    let Conflict::Replace {
+        key,
+        version: Some(_),
+    } = &plan.conflict
+    else {
+        return None;
+    };
+    if !plan.observes_order {
+        return None;
+    }
+    let mut hashes = BTreeSet::new();
+    for (_, cells) in rows {
+        // A key with a NULL conflicts with no other.
+        let hash = key_cells(cells, key)
+            .try_fold(0, |seed, cell| Some(stable_hash(seed, cell?.as_bytes())));
+        hashes.extend(hash);
+    }
+    let is_sorted =
+        rows.is_sorted_by(|(_, left), (_, right)| key_cells(left, key).le(key_cells(right, key)));
+    Some(Keys { hashes, is_sorted })
 }
 
 /// Compares text, so the server may find further keys to be equal.
