@@ -221,7 +221,8 @@ def test_columns_and_parameters_of_other_types(node, postgres):
         "CREATE TABLE typed (id uuid, network cidr, password_hash char(20), is_superuser smallint);"
         f"INSERT INTO typed VALUES ('{device}', '127.0.0.0/24', '{mqtt.PASSWORD}', 1)"
     )
-    query = "SELECT * FROM typed WHERE id = '${username}' AND network >>= ${peerhost} -- comment"
+    condition = "id = '${username}' AND network >>= ${peerhost} -- comment"
+    query = f"SELECT *, id AS username FROM typed WHERE {condition}"
     use(node, postgres, user_query=query, algorithm="plain")
     with mqtt.connect(node, "typed", user=device) as superuser:
         assert may_publish(superuser, "any")
@@ -236,21 +237,43 @@ def test_columns_and_parameters_of_other_types(node, postgres):
 
 def test_user_name_must_be_spelled_as_in_its_row(node, postgres):
     device = "0b3c4d5e-1111-2222-3333-444455556666"
-    postgres.query("CREATE EXTENSION citext")
+    postgres.query(
+        "CREATE EXTENSION citext;"
+        "CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', "
+        "deterministic = false)"
+    )
     for kind, columns, name, variant in [
         ("uuid", "password_hash", device, device.upper()),
         ("bigint", "password_hash", "42", "042"),
         ("char(8)", "password_hash", "bob", "bob "),
         ("char(8)", "*", "bob", "bob".ljust(8)),
         ("citext", "*", "alice", "Alice"),
+        ("citext", "password_hash", "alice", "Alice"),
+        ("text COLLATE caseless", "password_hash", "alice", "Alice"),
     ]:
-        table = f"(SELECT '{name}'::{kind} AS username, '{mqtt.PASSWORD}' AS password_hash) users"
-        query = f"SELECT {columns} FROM {table} WHERE username = ${{username}}"
+        postgres.query(
+            "DROP TABLE IF EXISTS spelled;"
+            f"CREATE TABLE spelled (username {kind}, password_hash text);"
+            f"INSERT INTO spelled VALUES ('{name}', '{mqtt.PASSWORD}')"
+        )
+        query = f"SELECT {columns} FROM spelled WHERE username = ${{username}}"
         use(node, postgres, user_query=query, algorithm="plain")
         assert login(node, name) == ACCEPTED, kind
         assert login(node, variant) == NOT_AUTHORIZED, kind
         assert login(node, variant, "wrong") == BAD_CREDENTIALS, kind
     assert node.metric(ERRORS) == 0
+
+
+def test_query_that_is_not_plain_must_return_the_user_name(node, postgres):
+    source = "FROM mqtt_user WHERE username = lower(trim(${username}))"
+    use(node, postgres, user_query=f"SELECT password_hash, salt {source}")
+    assert login(node, "Alice") == UNAVAILABLE
+    wait_for_log(node, "user_query must select the user's name AS username")
+
+    configure(node, user_query=f"SELECT username::char(8), password_hash, salt {source}")
+    assert login(node, "alice") == ACCEPTED
+    for variant in ["Alice", "alice ", "alice".ljust(8)]:
+        assert login(node, variant) == NOT_AUTHORIZED, variant
 
 
 def test_tenant_column_chooses_the_tenant(node, postgres):

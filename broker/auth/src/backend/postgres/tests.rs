@@ -75,6 +75,31 @@ fn placeholders_become_parameters() {
 }
 
 #[test]
+fn user_name_is_always_compared_with_a_column() {
+    let statement = |text: &str| Query::parse(&USER, text).unwrap().statement;
+    for plain in [
+        "SELECT hash, salt FROM users WHERE name = ${username}",
+        "select hash, salt\nfrom users where name='${username}' LIMIT 1;",
+    ] {
+        let statement = statement(plain);
+        let subquery = "select hash, salt, name AS quorate_name from users where name = $1\n";
+        assert!(statement.contains(subquery), "{statement}");
+        assert!(statement.contains("query_result.quorate_name"), "{plain}");
+    }
+    for other in [
+        "SELECT hash FROM users WHERE lower(name) = ${username}",
+        "SELECT hash FROM users WHERE name = ${username} OR mail = ${username}",
+        "SELECT max(hash) FROM users WHERE name = ${username}",
+        "SELECT hash -- comment\nFROM users WHERE name = ${username}",
+    ] {
+        let statement = statement(other);
+        assert!(statement.contains("query_result.username"), "{statement}");
+    }
+    let by_id = statement("SELECT hash FROM users WHERE id = ${clientid}");
+    assert!(!by_id.contains("name"), "{by_id}");
+}
+
+#[test]
 fn value_that_is_not_text_is_not_sent() {
     let query = Query::parse(&USER, "${password}").unwrap();
     for (password, is_sent) in [(&b"' OR true"[..], true), (b"a\0", false), (b"\xff", false)] {
