@@ -403,7 +403,12 @@ fn is_connection_lost(error: &Error) -> bool {
 
 /// Leaves out the details and the context of a server's error, which can quote parameters.
 fn describe(error: &Error) -> String {
+    let is_undefined = error.code() == Some(&SqlState::UNDEFINED_COLUMN);
     match (error.as_db_error(), error.source()) {
+        (Some(error), _) if is_undefined && error.message().contains("query_result.username") => {
+            let advice = "must select the user's name AS username, or a client could respell it";
+            format!("{} {advice}", USER.key)
+        }
         (Some(error), _) => format!("PostgreSQL {}: {}", error.code().code(), error.message()),
         (None, Some(cause)) => format!("{error}: {cause}"),
         (None, None) => error.to_string(),

@@ -16,6 +16,9 @@ use crate::template::{Field, Template};
 /// The server cuts values to this many characters. No usable one is as long.
 pub(super) const VALUE_LIMIT: usize = 2048;
 
+/// The column that is added to a plain query.
+const ADDED_NAME: &str = "quorate_name";
+
 /// The result that a query must have.
 pub(super) struct Shape {
     /// The configuration key of the query.
@@ -70,7 +73,9 @@ impl Query {
             fields.push(field);
             subquery.push_str(&format!("${}", fields.len()));
         }
-        let spelling = shape.checks_spelling.then(|| spelling_check(&mut fields));
+        let spelling = shape
+            .checks_spelling
+            .then(|| spelling_check(&mut subquery, &mut fields));
         let statement = shape.statement(&subquery, spelling);
         Ok(Self { statement, fields })
     }
@@ -111,23 +116,49 @@ impl Query {
     }
 }
 
-/// An expression for whether the client's user name differs from its form as the type with which
-/// the query compares it, or from the column `username`. Adds the parameter that it needs.
-fn spelling_check(fields: &mut Vec<Field>) -> String {
+/// An expression for whether the client's user name differs from the name in its row. Adds the
+/// parameter and the column that it needs. The server rejects it if `subquery` is not plain and has
+/// no column `username`, because nothing else tells how many names find that row.
+fn spelling_check(subquery: &mut String, fields: &mut Vec<Field>) -> String {
     if !fields.contains(&Field::UserName) {
         return "false::text".to_owned();
     }
-    let sent = format!("${}::text", fields.len() + 1);
-    let stored = "to_json(query_result) ->> 'username'";
-    // A column of type `char(n)` is padded.
-    let mut differences = vec![format!("{sent} NOT IN ({stored}, rtrim({stored}))")];
-    for (index, field) in fields.iter().enumerate() {
-        if *field == Field::UserName {
-            differences.push(format!("{sent} <> ${}::text", index + 1));
-        }
-    }
     fields.push(Field::UserName);
-    format!("({})::text", differences.join(" OR "))
+    let sent = format!("${}::text", fields.len());
+    // The column's own collation may ignore case. The cast drops the padding of a `char(n)`.
+    let differs_from = |column: &str| {
+        format!("{sent} IS DISTINCT FROM (query_result.{column}::text COLLATE \"C\")")
+    };
+    let Some(extended) = add_name_to_plain_query(subquery) else {
+        return format!("({})::text", differs_from("username"));
+    };
+    *subquery = extended;
+    // Here, `username` is optional. As JSON, a `char(n)` keeps its padding.
+    let selected = "to_json(query_result) ->> 'username'";
+    let differs = differs_from(ADDED_NAME);
+    format!("({differs} OR {sent} NOT IN ({selected}, rtrim({selected})))::text")
+}
+
+/// Makes a *plain* query also return the column that it searches, so that EMQX's usual one works as
+/// it is. That is `SELECT columns FROM table WHERE column = $1`, with or without `LIMIT 1`.
+fn add_name_to_plain_query(subquery: &str) -> Option<String> {
+    let text = subquery.to_ascii_lowercase().replace('=', " = ");
+    let (head, tail) = text.split_once("$1")?;
+    // Without quotes and comments, neither case nor spacing has a meaning.
+    let is_plain =
+        |c: char| c.is_ascii_alphanumeric() || c.is_ascii_whitespace() || "_.,*=".contains(c);
+    let tail = Vec::from_iter(tail.split_whitespace());
+    if !head.chars().all(is_plain) || !matches!(tail.as_slice(), [] | ["limit", "1"]) {
+        return None;
+    }
+    let head = Vec::from_iter(head.split_whitespace());
+    let ["select", columns @ .., "from", table, "where", name, "="] = head.as_slice() else {
+        return None;
+    };
+    let columns = columns.join(" ");
+    Some(format!(
+        "select {columns}, {name} AS {ADDED_NAME} from {table} where {name} = $1"
+    ))
 }
 
 impl Shape {
