@@ -548,6 +548,36 @@ fn changed_certificate_name_disconnects_only_the_clients_that_it_renames() {
 }
 
 #[test]
+fn naming_clients_by_certificate_disconnects_the_anonymous_ones_that_have_one() {
+    let ca = TestCa::generate();
+    let listeners = |authenticators: &[AuthMethod]| {
+        let tls = ListenerTls {
+            verify: Verify::Optional,
+            ..requiring_certificates(&ca)
+        };
+        let mut listener = stream_listener(Some(tls), None);
+        listener.common.authenticators = authenticators.to_vec();
+        listener.common.allow_anonymous = Some(true);
+        vec![listener]
+    };
+    let broker = TestBroker::in_default_tenant(|config| {
+        config.listeners = listeners(&[AuthMethod::Password]);
+    });
+    let mut renamed = certified(&ca, "sensor").client(broker.address, "sensor");
+    let uncertified = tls_connector(ca.client_config_with(&[&TLS13], None, &[]));
+    let mut spared = uncertified.client(broker.address, "spared");
+
+    broker.reconfigure(|config| {
+        config.listeners = listeners(&[AuthMethod::Certificate, AuthMethod::Password]);
+        let consequences = broker.broker().configurator().consequences(config);
+        assert_eq!(consequences.disconnects.len(), 1);
+    });
+    renamed.expect_disconnect(ReasonCode::NotAuthorized);
+    spared.expect_nothing_pending();
+    expect_served(&broker, &certified(&ca, "sensor"));
+}
+
+#[test]
 fn requiring_a_tenant_ca_disconnects_only_the_clients_of_other_cas() {
     let unassigned = TestCa::generate();
     let owned = TestCa::generate();
