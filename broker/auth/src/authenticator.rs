@@ -161,6 +161,13 @@ impl Authenticator {
         old.is_some_and(|old| !new.has_steps_of(old))
     }
 
+    /// If so, the listener admits no client with a certificate as anonymous.
+    pub fn names_by_certificate(&self, listener: usize) -> bool {
+        let chains = self.chains.read();
+        let chain = chains.get(&listener);
+        chain.is_some_and(Chain::names_by_certificate)
+    }
+
     /// Whether the listener accepts tokens, and `new` would end the logins of some by their claims.
     pub fn would_demand_more(&self, listener: usize, new: &JwtConfig) -> bool {
         let is_stricter = self

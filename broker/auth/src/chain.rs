@@ -79,6 +79,10 @@ impl Chain {
         self.steps.contains(&method)
     }
 
+    pub fn names_by_certificate(&self) -> bool {
+        self.has_step(AuthMethod::Certificate)
+    }
+
     pub(crate) fn has_steps_of(&self, other: &Self) -> bool {
         other.steps.iter().all(|step| self.has_step(*step))
     }
@@ -193,8 +197,7 @@ impl Chain {
     /// Credentials are ignored only while nothing could check them. A client with a certificate is
     /// never anonymous, even if the certificate has no usable name.
     fn admits_as_anonymous(&self, login: &Login, policy: &Policy) -> bool {
-        let has_certificate =
-            login.certificate.is_some() && self.steps.contains(&AuthMethod::Certificate);
+        let has_certificate = login.certificate.is_some() && self.names_by_certificate();
         // Many devices send empty fields. Only the HTTP backend could accept those.
         let has_credentials = if self.has_step(AuthMethod::Http) {
             login.has_credentials()

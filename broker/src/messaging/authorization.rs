@@ -147,10 +147,19 @@ pub(crate) fn check_certificate_settings(
     identity: &Identity,
 ) -> Result<(), &'static str> {
     let connection = connections.get(key);
+    let listener = usize::from(identity.listener);
+    // This includes a certificate that a proxy has verified.
+    let has_certificate = connection.and_then(Connection::client_names).is_some();
+    if has_certificate
+        && identity.principal.is_none()
+        && shared.authenticator.names_by_certificate(listener)
+    {
+        return Err("the listener now names clients by their certificates");
+    }
     let Some((_, names)) = connection.and_then(|connection| certificate(shared, connection)) else {
         return Ok(());
     };
-    let config = shared.listeners[usize::from(identity.listener)].config();
+    let config = shared.listeners[listener].config();
     let Some(tls) = &config.tls else {
         return Ok(());
     };

@@ -201,6 +201,9 @@ impl Configurator {
                 let opening = format!("listener {} now accepts anonymous clients", old.id);
                 consequences.openings.push(opening);
             }
+            let may_have_unnamed_certificates = was_public
+                && receives_certificates(&old)
+                && !authenticator.names_by_certificate(index);
             let disconnect = match new {
                 _ if listener.connection_count() == 0 => continue,
                 None => "closes, which disconnects its clients",
@@ -223,6 +226,12 @@ impl Configurator {
                 Some(new) if demands_more_of_certificates(&old, new) => {
                     "checks certificates differently, which disconnects the clients that it would \
                      refuse or rename"
+                }
+                Some(new)
+                    if may_have_unnamed_certificates
+                        && config.chain(new).names_by_certificate() =>
+                {
+                    "names clients by certificate, which disconnects the anonymous ones with one"
                 }
                 Some(_) if authenticator.would_demand_more(index, &config.auth_jwt) => {
                     "checks tokens differently, which disconnects the clients that it would \
@@ -608,6 +617,14 @@ fn load_ca_removal(listener: &Listener, settings: &Settings) -> Option<Box<Loade
 fn requires_certificate(settings: &Settings) -> bool {
     let tls = settings.tls.as_ref();
     tls.is_some_and(|tls| tls.verify == Verify::Required)
+}
+
+/// Whether it verifies client certificates, or has a proxy that may report them.
+fn receives_certificates(settings: &Settings) -> bool {
+    let tls = settings.tls.as_ref();
+    tls.map_or(settings.common.proxy_protocol, |tls| {
+        tls.verify != Verify::None
+    })
 }
 
 fn demands_more_of_certificates(old: &Settings, new: &Settings) -> bool {
