@@ -364,6 +364,39 @@ fn changed_claim_settings_disconnect_only_the_clients_that_they_refuse_or_rename
 }
 
 #[test]
+fn unbinding_the_user_name_warns_only_if_a_token_had_no_subject() {
+    let broker = TestBroker::in_default_tenant(|_| {});
+    let warns = |binds_user_name: bool| {
+        let mut disconnects = Vec::new();
+        broker.reconfigure(|config| {
+            let jwt = &mut config.auth_jwt;
+            jwt.secret = Some(Secret::new(SECRET));
+            jwt.require_exp = false;
+            if binds_user_name {
+                jwt.claims
+                    .insert("user".to_owned(), "${username}".to_owned());
+            }
+            let consequences = broker.broker().configurator().consequences(config);
+            disconnects = consequences.disconnects;
+        });
+        !disconnects.is_empty()
+    };
+    let log_in = |id: &str, claims: &str| {
+        let token = hs256(SECRET, claims);
+        broker.connect(&connect_as(Version::V5, id, "bob", &token))
+    };
+    warns(true);
+    let mut spared = log_in("1", r#"{"sub":"alice","user":"bob"}"#);
+    assert!(!warns(false));
+
+    assert!(warns(true));
+    let mut renamed = log_in("2", r#"{"user":"bob"}"#);
+    assert!(warns(false));
+    renamed.expect_disconnect(ReasonCode::NotAuthorized);
+    spared.expect_nothing_pending();
+}
+
+#[test]
 fn backend_is_added_and_replaced_while_the_broker_runs() {
     let broker = TestBroker::start();
     for (result, reason) in [
