@@ -170,10 +170,9 @@ impl Authenticator {
 
     /// Whether the listener accepts tokens, and `new` would end the logins of some by their claims.
     pub fn would_demand_more(&self, listener: usize, new: &JwtConfig) -> bool {
-        let is_stricter = self
-            .workers
-            .jwt()
-            .is_some_and(|jwt| jwt.demands_less_than(new));
+        let all_have_subject = self.workers.all_tokens_had_subject();
+        let jwt = self.workers.jwt();
+        let is_stricter = jwt.is_some_and(|jwt| jwt.demands_less_than(new, all_have_subject));
         let chains = self.chains.read();
         let chain = chains.get(&listener);
         is_stricter && chain.is_some_and(|chain| chain.has_step(AuthMethod::Jwt))

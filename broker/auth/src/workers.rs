@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::num::NonZeroUsize;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -128,6 +128,8 @@ struct Occupancy {
 pub(crate) struct Workers {
     /// A job uses the verifier and the backend that are in force when its turn comes.
     jwt: Mutex<Option<Arc<Jwt>>>,
+    /// Whether every token that any verifier has accepted had the claim `sub`.
+    all_tokens_had_subject: AtomicBool,
     http: BackendSlot,
     postgres: BackendSlot,
     rechecks: Arc<Rechecks>,
@@ -148,6 +150,7 @@ impl Workers {
     pub(crate) fn new(on_new_key_set: Box<dyn Fn() + Send + Sync>) -> Self {
         Self {
             jwt: Mutex::default(),
+            all_tokens_had_subject: AtomicBool::new(true),
             http: BackendSlot::new(),
             postgres: BackendSlot::new(),
             rechecks: Arc::default(),
@@ -165,6 +168,10 @@ impl Workers {
 
     pub(crate) fn jwt(&self) -> Option<Arc<Jwt>> {
         self.jwt.lock().clone()
+    }
+
+    pub(crate) fn all_tokens_had_subject(&self) -> bool {
+        self.all_tokens_had_subject.load(Ordering::Relaxed)
     }
 
     const fn slot(&self, kind: BackendKind) -> &BackendSlot {
@@ -375,6 +382,9 @@ impl Workers {
             }
             (Check::Token, Some(jwt)) => match jwt.verify(&job.login, job.login.time) {
                 Ok(verified) => {
+                    if !verified.has_subject {
+                        self.all_tokens_had_subject.store(false, Ordering::Relaxed);
+                    }
                     job.set_voucher(verified.voucher);
                     Ok(verified.principal)
                 }

@@ -24,7 +24,7 @@ use quorate_outbound::TlsOptions;
 use serde_json::{Map, Value};
 
 use crate::acl;
-use crate::demands::{Demands, NameRule};
+use crate::demands::{Demand, Demands, MetDemands, NameRule};
 use crate::error::{Refusal, SetupError};
 use crate::login::{Login, Voucher, timestamp};
 use crate::server::{ConfigKeys, Server};
@@ -71,6 +71,7 @@ pub struct JwtKeys {
 pub(crate) struct Verified {
     pub(crate) principal: Principal,
     pub(crate) voucher: Voucher,
+    pub(crate) has_subject: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -205,9 +206,17 @@ impl Jwt {
     }
 
     /// Whether `new` could refuse or rename a client that this verifier admits, by its claims.
-    pub(crate) fn demands_less_than(&self, new: &JwtConfig) -> bool {
+    pub(crate) fn demands_less_than(&self, new: &JwtConfig, all_have_subject: bool) -> bool {
+        let mut met = MetDemands::new(&self.demands);
+        if all_have_subject && self.config.username_claim == "sub" {
+            // No client depends on the name that a token without `sub` gets.
+            met.add(Demand::Name(NameRule {
+                claim: "sub",
+                trusts_user_name: false,
+            }));
+        }
         let has_new_expiry = new.require_exp && !self.config.require_exp;
-        has_new_expiry || !self.demands.include(&Demands::of(new))
+        has_new_expiry || !met.finish().include(&Demands::of(new))
     }
 
     /// Whether the key that has admitted a client is still in force, and its token would now be
@@ -310,7 +319,11 @@ impl Jwt {
             None => Voucher::Key(configured.fingerprints[signer], met),
             Some(position) => Voucher::FetchedKey(fetched.fingerprints[position], met),
         };
-        Ok(Verified { principal, voucher })
+        Ok(Verified {
+            principal,
+            voucher,
+            has_subject: claims.contains_key("sub"),
+        })
     }
 
     fn check_claims(
