@@ -154,7 +154,7 @@ impl DeclaredObjects {
             .connector()
             .is_some_and(|connector| connector.is_paused);
         let stored = stored.get(&object.id).cloned().unwrap_or_default();
-        // Each direction misses the settings that only its first argument has.
+        // `differences` misses the settings that only its first argument has.
         let is_same = differences(&spec, &object.spec).is_empty()
             && differences(&object.spec, &spec).is_empty();
         is_same && secrets == stored && !is_paused
