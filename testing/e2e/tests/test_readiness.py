@@ -1,4 +1,4 @@
-"""Check which nodes a stall makes unready, and that a planned stop waits for catch-up."""
+"""Check when a starting or stalled node is ready, and that a planned stop waits for catch-up."""
 
 import os
 import signal
@@ -33,6 +33,35 @@ def have_spread(cluster):
     nodes = [replica["node"] for group in groups for replica in group]
     loads = [nodes.count(core.full_name) for core in cluster.cores]
     return all(len(group) == 3 for group in groups) and max(loads) - min(loads) <= 1
+
+
+def test_replicant_waits_for_the_declarations_of_its_core(binary, tmp_path):
+    """Reading a pipe blocks, so the core applies the file only once the test has replaced it."""
+    queue = "[[queue]]\nname = 'jobs'\ntopics = ['jobs']\n"
+    path = tmp_path / "declarations.toml"
+    path.write_text("# nothing\n")
+    with local_cluster(binary, 1, 1) as cluster:
+        [core] = cluster.cores
+        [replicant] = cluster.replicants
+        core.extra_settings["cluster.declarations"] = path
+        pipe = tmp_path / "pipe"
+        os.mkfifo(pipe)
+        core.start()
+        wait_until("the core has started", lambda: "node started" in core.log_file.read_text())
+        writer = os.open(pipe, os.O_RDWR)
+        pipe.replace(path)
+        replicant.start()
+        wait_until("the replicant has a lease", lambda: "[+] lease" in health(replicant))
+        time.sleep(1)
+        assert not replicant.is_ready()
+
+        staged = tmp_path / "staged"
+        staged.write_text(queue)
+        staged.replace(path)
+        os.close(writer)
+        wait_until("the replicant is ready", replicant.is_ready)
+        mqtt.connect(replicant, "producer").publish("jobs", b"first")
+        assert core.query("queue", "show", "jobs")["stats"]["messages"] == 1
 
 
 def test_stalled_shard_raises_an_alarm_and_leaves_the_nodes_ready(binary):
