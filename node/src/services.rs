@@ -16,13 +16,10 @@ use quorate_wiring::{ClusterHandle, evict_clients_when_isolated, run_fencing};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::access_file::AccessFile;
 use crate::admin::{self, LocalNode};
-use crate::declarations_file::DeclarationsFile;
 use crate::live_config::LiveConfig;
 use crate::mqtt;
 use crate::process::NodeRuntimes;
-use crate::watched_file;
 
 /// How long shutdown waits for clients to be disconnected after a fatal error of the core or
 /// replicant.
@@ -110,6 +107,9 @@ impl<'a> Services<'a> {
         admin_tasks.spawn(admin::run_rebalances(Arc::clone(node)).boxed());
         admin_tasks.spawn(admin::run_tenant_deletions(Arc::clone(node)).boxed());
         admin_tasks.spawn(admin::run_relocations(Arc::clone(node)).boxed());
+        if matches!(cluster, ClusterHandle::Replicant(_)) {
+            admin_tasks.spawn(admin::await_files_of_cores(Arc::clone(node)).boxed());
+        }
 
         let threads = self.runtimes.cluster.handle();
         let mut fencing_tasks = JoinSet::new();
@@ -123,11 +123,7 @@ impl<'a> Services<'a> {
 
         let (stop_mqtt, mqtt_stopping) = watch::channel(false);
         let local_node = Arc::clone(node);
-        // Otherwise, a removed user could log in, and a declared queue would miss messages.
-        let has_pending_file = move || {
-            watched_file::is_pending::<AccessFile>(&local_node)
-                || watched_file::is_pending::<DeclarationsFile>(&local_node)
-        };
+        let has_pending_file = move || admin::has_pending_file(&local_node);
         let mqtt = mqtt::serve(
             Arc::clone(&self.live_config),
             cluster.clone(),

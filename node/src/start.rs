@@ -169,6 +169,8 @@ async fn serve(
         certificates,
     ));
     declarations_file::announce(&local_node).await;
+    watched_file::register::<AccessFile>(&local_node);
+    watched_file::register::<DeclarationsFile>(&local_node);
     let service = admin::service(Arc::clone(&local_node));
     // Boxed tasks share one copy of tokio's task code.
     let mut tasks = JoinSet::new();

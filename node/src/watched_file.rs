@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use quorate_admin::api::{Code, MAX_ACCESS_TEXT_BYTES, Problem, decode_access_text};
 use quorate_conf::Config;
-use quorate_model::ids::ClusterId;
+use quorate_model::ids::{ClusterId, Revision};
 use ring::digest::{SHA256, digest};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -78,11 +78,17 @@ pub(crate) fn check_strictly<F: WatchedFile>(config: &Config) -> Result<Option<F
     }
 }
 
-/// Whether this node has a file that it has neither applied nor refused in its present cluster,
-/// and has not found unchanged either.
-pub(crate) fn is_pending<F: WatchedFile>(node: &LocalNode) -> bool {
-    configured_path::<F>(&node.config).is_some()
-        && node.files.examined_in(F::NAME) != cluster_id(node)
+/// Makes starting nodes wait for this core's file, if it has one. Must precede its admin API.
+pub(crate) fn register<F: WatchedFile>(node: &LocalNode) {
+    if configured_path::<F>(&node.config).is_some() {
+        node.files.set_unexamined(F::NAME);
+    }
+}
+
+fn set_examined<F: WatchedFile>(node: &LocalNode, cluster: ClusterId) {
+    let mut revision = Revision::default();
+    node.cluster.view(|view| revision = view.revision());
+    node.files.set_examined(F::NAME, cluster, revision);
 }
 
 /// Polls the file and applies its changes. Returns only if this node reads no such file.
@@ -130,7 +136,7 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
         let fingerprint = fingerprint(cluster, seen.1.as_deref().unwrap_or_default());
         if applied_before_start.as_ref() == Some(&fingerprint) {
             tracing::info!("{} has not changed since this core applied it", F::NAME);
-            node.files.set_examined(F::NAME, cluster);
+            set_examined::<F>(&node, cluster);
             applied_before_start = None;
             handled = Some(seen);
             continue;
@@ -153,7 +159,7 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
                     // An outage has its own alarms.
                     if !is_outage(&error) {
                         node.files.set_refused(F::NAME, &error);
-                        node.files.set_examined(F::NAME, cluster);
+                        set_examined::<F>(&node, cluster);
                     }
                     // A part may have been applied, so a return to the old content is a change.
                     handled = None;
@@ -178,7 +184,7 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
                 node.files.set_refused(F::NAME, &error);
             }
         }
-        node.files.set_examined(F::NAME, cluster);
+        set_examined::<F>(&node, cluster);
         handled = Some(seen);
         retry_delay = MIN_RETRY_DELAY;
     }

@@ -2,12 +2,13 @@
 //! outcome, so alarms report it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use quorate_admin::api::Problem;
 use quorate_auth::password;
 use quorate_model::access::{ManagedBy, Policy};
-use quorate_model::ids::{ClusterId, TenantId};
+use quorate_model::ids::{ClusterId, Revision, TenantId};
 
 use super::rule_info::check_rule;
 
@@ -26,8 +27,11 @@ pub(crate) enum Occasion {
 pub(crate) struct FileStatus {
     /// The reasons, by what the log calls the file.
     refusals: Mutex<BTreeMap<&'static str, String>>,
-    /// The cluster in which each file was last applied, refused or found unchanged.
-    examined: Mutex<BTreeMap<&'static str, ClusterId>>,
+    /// Has an entry for each file that this core reads: the cluster in which it was last applied,
+    /// refused or found unchanged, and the revision by then.
+    examined: Mutex<BTreeMap<&'static str, Option<(ClusterId, Revision)>>>,
+    /// On a replicant: whether its view includes the files that the cores had at its start.
+    pub(super) has_files_of_cores: AtomicBool,
     access: Mutex<AccessFileStatus>,
 }
 
@@ -53,12 +57,24 @@ impl FileStatus {
         self.refusals.lock().contains_key(file)
     }
 
-    pub(crate) fn set_examined(&self, file: &'static str, cluster: ClusterId) {
-        self.examined.lock().insert(file, cluster);
+    pub(crate) fn set_unexamined(&self, file: &'static str) {
+        self.examined.lock().insert(file, None);
     }
 
-    pub(crate) fn examined_in(&self, file: &'static str) -> Option<ClusterId> {
-        self.examined.lock().get(file).copied()
+    pub(crate) fn set_examined(&self, file: &'static str, cluster: ClusterId, revision: Revision) {
+        self.examined.lock().insert(file, Some((cluster, revision)));
+    }
+
+    /// A revision that includes the effects of all files. `None` if any has not been examined in
+    /// `cluster`.
+    pub(super) fn examined_at(&self, cluster: ClusterId) -> Option<Revision> {
+        let examined = self.examined.lock();
+        let mut latest = Revision::default();
+        for entry in examined.values() {
+            let (_, revision) = entry.filter(|(id, _)| *id == cluster)?;
+            latest = latest.max(revision);
+        }
+        Some(latest)
     }
 
     pub(super) fn refusals(&self) -> BTreeMap<&'static str, String> {

@@ -55,6 +55,9 @@ pub(super) enum Query {
     Stats { after_ms: u64 },
     /// To a core: `Vec<String>`, the nodes that cannot use a shard that others can
     LoneStalls,
+    /// To a core: `Option<u64>`, a revision that includes its access file and declarations file.
+    /// `None` while it has yet to apply or refuse one.
+    FilesExamined,
     /// `NodeConfig`
     Config,
     /// `Vec<(String, SessionInfo)>`

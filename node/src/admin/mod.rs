@@ -16,7 +16,8 @@
 //! `queries` dispatches on that node. `quorum` tells whether the view's keys are current.
 //!
 //! `local_node` is what the handlers act on, and `problems` converts errors for operators. `users`
-//! and `acl` share `access`, `import` and `rule_info`. `file_status` remembers refused files.
+//! and `acl` share `access`, `import` and `rule_info`. `file_status` remembers refused files, and
+//! `pending_files` tells a starting node whether it must wait for one.
 
 mod access;
 mod acl;
@@ -48,6 +49,7 @@ mod objects;
 mod oidc;
 mod oidc_state;
 mod operators;
+mod pending_files;
 pub(crate) mod problems;
 mod publish_tally;
 mod queries;
@@ -93,6 +95,7 @@ pub(crate) use self::objects::placement::run as run_relocations;
 pub(crate) use self::objects::rules::evaluate as evaluate_rule;
 pub(crate) use self::objects::workers::start as start_workers;
 pub(crate) use self::operators::check_operator_password;
+pub(crate) use self::pending_files::{await_files_of_cores, has_pending_file};
 pub(crate) use self::rebalance::run as run_rebalances;
 pub(crate) use self::recovery::summary;
 pub(crate) use self::rule_info::check_rule;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_core::DiscardMode;
 use quorate_model::admin::PUBLISH_ACTION;
-use quorate_model::ids::{NodeId, ObjectId, TenantId};
+use quorate_model::ids::{NodeId, ObjectId, Revision, TenantId};
 use quorate_transport::KnownPeer;
 
 use super::caller::Caller;
@@ -14,7 +14,7 @@ use super::messaging::{
 };
 use super::monitoring::{check, report, scrub};
 use super::objects::{births, consumers, retry, roll_call, workers};
-use super::{config, drain, fault_tolerance, finder, safe_stop, tenant_usage};
+use super::{config, drain, fault_tolerance, finder, pending_files, safe_stop, tenant_usage};
 
 /// Returns an empty response for a malformed or forbidden query. `from` is `None` for this node.
 pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u8]) -> Bytes {
@@ -28,6 +28,10 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
         Query::Findings => encode(&Ok(check::local_findings(node))),
         Query::Stats { after_ms } => encode(&Ok(node.stats.after(after_ms))),
         Query::LoneStalls => encode(&Ok(node.stats.findings.lock().lone_stalls.clone())),
+        Query::FilesExamined => {
+            let revision = pending_files::examined_at(node);
+            encode(&Ok(revision.map(Revision::get)))
+        }
         Query::Config => encode(&Ok(config::local_config(node))),
         Query::InTenant { tenant, query } => {
             answer_in_tenant(node, TenantId::new(tenant), *query).await

@@ -30,7 +30,7 @@ use crate::platform::random_seed;
 
 const FENCE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const BROKER_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a node that could serve waits for its own files to be applied. It may lack a quorum.
+/// How long a node that could serve waits for files to be applied. A core may fail to do so.
 const MAX_FILE_WAIT: Duration = Duration::from_secs(15);
 
 /// Serves MQTT from when the node first holds a lease until `stop` completes. A replicant needs its
