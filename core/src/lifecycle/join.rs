@@ -34,6 +34,8 @@ use crate::membership::join_error::{JoinError, RetryDecision};
 use crate::membership::operation::{OperationStatus, OperationStep};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long one attempt waits for this node to replay its own logs.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(3);
 /// Limits the core addresses given by the operator (the newest are kept) and, separately, those
 /// found by discovery.
 const MAX_SEED_ADDRESSES: usize = 16;
@@ -223,6 +225,7 @@ impl Joiner {
                 continue;
             }
             saw_transient_error |= error.is_transient();
+            let is_fault_of_target = error != JoinError::NotLoaded;
             let delay = match error
                 .retry_decision(pending.may_have_been_admitted(), saw_transient_error)
             {
@@ -249,7 +252,7 @@ impl Joiner {
                 () = self.lifecycle.tasks().stopping() => return,
                 // Start again with the address that the operator gave last.
                 () = self.join_updated.notified() => attempt = 0,
-                () = tokio::time::sleep(delay) => attempt += 1,
+                () = tokio::time::sleep(delay) => attempt += usize::from(is_fault_of_target),
             }
         }
     }
@@ -303,7 +306,9 @@ impl Joiner {
         self.context.fault_point(FaultPoint::JoinAdmitted);
         let _membership_guard = self.lifecycle.lock_membership().await;
         let pending = self.pending_join(node).ok_or(JoinError::Cancelled)?;
-        // This node may have gained data or members while the request was in flight.
+        // This node may have gained data or members while the request was in flight, or have
+        // started another incarnation.
+        self.check_is_loaded(pending.may_wipe).await?;
         self.check_can_abandon_cluster(pending.may_wipe)?;
         self.operation.begin(OperationStep::SwitchingCluster);
         // The broker drains without delay only while its cluster still commits.
@@ -335,6 +340,7 @@ impl Joiner {
         pending: &PendingJoin,
         attempt: usize,
     ) -> Result<Membership, JoinError> {
+        self.check_is_loaded(pending.may_wipe).await?;
         let settings = &self.context.settings;
         let mut seed_addresses = pending.seed_addresses.clone();
         // The given cores may have moved, so also try the addresses found by discovery (DNS, for
@@ -419,6 +425,18 @@ impl Joiner {
         true
     }
 
+    /// Checks that [`Self::check_can_abandon_cluster`] will see all data. After a restart, it would
+    /// miss whatever this node has yet to replay.
+    async fn check_is_loaded(&self, may_wipe: bool) -> Result<(), JoinError> {
+        let Some(active) = self.lifecycle.active_member().filter(|_| !may_wipe) else {
+            return Ok(());
+        };
+        match tokio::time::timeout(LOAD_TIMEOUT, catch_up(&active)).await {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(_) => Err(JoinError::NotLoaded),
+        }
+    }
+
     /// Checks that this node can abandon its current cluster: it must be the only member, and hold
     /// no user data unless `may_wipe` is set.
     fn check_can_abandon_cluster(&self, may_wipe: bool) -> Result<(), JoinError> {
@@ -475,6 +493,20 @@ fn find_unedited(active: &ActiveMember, declarations: &dyn Declarations) -> Decl
         (view.catalog().clone(), secrets, view.cluster_version())
     });
     declarations.unedited(&catalog, &secrets, cluster_version)
+}
+
+/// Returns whether the cluster state and the object shards have applied all that was committed.
+async fn catch_up(active: &ActiveMember) -> bool {
+    let core = active.core();
+    if core.read(|_| ()).await.is_err() || !active.shards.are_stored_ones_open(core) {
+        return false;
+    }
+    for shard in active.shards.of_objects() {
+        if shard.replica.catch_up().await.is_err() {
+            return false;
+        }
+    }
+    true
 }
 
 /// Counts the delayed messages and those of objects, in this core's replicas.

@@ -44,6 +44,12 @@ impl IdentityStore {
         self.current.lock().pending_join.is_some()
     }
 
+    pub(crate) fn is_joining_with_wipe(&self) -> bool {
+        let current = self.current.lock();
+        let pending = current.pending_join.as_ref();
+        pending.is_some_and(|pending| pending.may_wipe)
+    }
+
     /// Applies `modify` to the identity and persists it. The in-memory copy changes only after the
     /// write has succeeded.
     pub(crate) async fn update(

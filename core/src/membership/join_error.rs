@@ -24,6 +24,8 @@ pub enum JoinError {
     },
     #[error("this node has data of its own ({summary}), which joining would delete")]
     HasData { summary: String },
+    #[error("this node has not loaded its own data yet, which joining would delete")]
+    NotLoaded,
     #[error(transparent)]
     Admission(#[from] AdmissionError),
     #[error("the join was cancelled")]
@@ -69,7 +71,10 @@ impl JoinError {
         may_have_been_admitted: bool,
         saw_transient_error: bool,
     ) -> RetryDecision {
-        // Only errors from the admission request are retried automatically.
+        if *self == Self::NotLoaded {
+            return RetryDecision::Retry;
+        }
+        // Of the other errors, only those from the admission request are retried automatically.
         let Self::Admission(error) = self else {
             return if may_have_been_admitted {
                 RetryDecision::WaitForOperator
@@ -128,6 +133,7 @@ mod tests {
         let detail = String::new;
         let transient = refused(AdmissionRefusal::Unavailable { detail: detail() });
         check(transient.into(), [Retry; 3]);
+        check(JoinError::NotLoaded, [Retry; 3]);
         for definite in [
             AdmissionRefusal::InvalidProof,
             AdmissionRefusal::Token(TokenRefusal::Unknown),

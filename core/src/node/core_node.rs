@@ -367,6 +367,12 @@ impl CoreNode {
         self.joiner.join_if(options, |_| true).await
     }
 
+    /// Whether a pending join will discard whatever this node stores. [`Self::watch_operation`]
+    /// signals each change.
+    pub fn is_joining_with_wipe(&self) -> bool {
+        self.identity.is_joining_with_wipe()
+    }
+
     /// Sets the file whose objects and schemas a join may discard without permission to wipe.
     pub fn set_declarations(&self, declarations: Arc<dyn Declarations>) {
         self.joiner.set_declarations(declarations);

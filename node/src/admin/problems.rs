@@ -64,6 +64,7 @@ pub(crate) fn from_join_error(error: &JoinError) -> Problem {
         }
         JoinError::InCluster { .. } => problem(Code::NotAllowed).with_hint(LEAVE_HINT),
         JoinError::HasData { .. } => problem(Code::NotAllowed).with_hint(WIPE_HINT),
+        JoinError::NotLoaded => problem(Code::TryAgain).with_hint(WIPE_HINT),
         JoinError::Admission(error) => from_admission_error(error),
         JoinError::Cancelled => problem(Code::TryAgain).with_hint(STATUS_HINT),
         JoinError::Removed => problem(Code::NotAllowed).with_hint("join again: quorate node join"),

@@ -254,7 +254,15 @@ impl Fence {
     /// core's sync generation changes: after it has rejoined the cluster or installed a snapshot.
     async fn run_core(mut self, node: &CoreNode) {
         let mut synced_generation = None;
+        let mut operation = node.watch_operation();
         loop {
+            operation.mark_unchanged();
+            // The join would discard further messages, of which the operator has not been told.
+            if node.is_joining_with_wipe() {
+                self.peers.set_lease(ServingLease::Expired);
+                tokio::time::sleep(LEASE_CHECK_INTERVAL).await;
+                continue;
+            }
             let changed = node.incarnation_changed();
             // The lease counts only once the cluster has registered this run of the node as up.
             let lease = node.lease_deadline().filter(|_| node.is_up());
@@ -274,7 +282,11 @@ impl Fence {
             }
             self.set_lease(lease);
             let next_check = lease.unwrap_or_else(|| Instant::now() + LEASE_CHECK_INTERVAL);
-            let _ = tokio::time::timeout_at(next_check, changed).await;
+            tokio::select! {
+                biased;
+                _ = tokio::time::timeout_at(next_check, changed) => {}
+                Ok(()) = operation.changed() => {}
+            }
         }
     }
 }
