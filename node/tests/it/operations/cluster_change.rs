@@ -70,12 +70,25 @@ fn clients_are_disconnected_when_their_node_joins_or_leaves() {
 #[test]
 fn node_is_not_ready_after_a_join_until_its_own_key_is_readable() {
     let dir = tempfile::tempdir().unwrap();
+    let with_listeners = |ca: &TestCa, listeners: &[(&str, SocketAddr)]| {
+        let mut settings = vec![FAST_TIMING.to_owned()];
+        for (name, address) in listeners {
+            settings.extend(ca.listener_settings(name));
+            settings.push(format!("listeners.{name}.bind={address}"));
+        }
+        settings
+    };
+    let free_address = || SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let target_ca = TestCa::generate();
+    let settings = with_listeners(&target_ca, &[("tls.tuned", free_address())]);
+    let target = Node::start_serving(dir.path(), "core1", settings);
+    target
+        .cli("config set listeners.tls.tuned.min_tls_version 1.3")
+        .expect_success();
     let ca = TestCa::generate();
-    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
-    let mut settings = ca.listener_settings("tls.default").to_vec();
-    settings.push(format!("listeners.tls.default.bind={address}"));
-    settings.push(FAST_TIMING.to_owned());
-    let target = Node::new(dir.path(), "core1").with([FAST_TIMING]).started();
+    let address = free_address();
+    let listeners = [("tls.default", address), ("tls.tuned", free_address())];
+    let settings = with_listeners(&ca, &listeners);
     let node = Node::start_serving(dir.path(), "core2", settings);
     wait_serving(&node);
     let key = ca.file_path("server.key");
@@ -84,7 +97,11 @@ fn node_is_not_ready_after_a_join_until_its_own_key_is_readable() {
 
     node.join(&target.core_address(), &target.create_core_token())
         .expect_success();
-    let report = ["[+] serving", "[-] listeners: tls.default", "not ready"];
+    let report = [
+        "[+] serving",
+        "[-] listeners: tls.default, tls.tuned",
+        "not ready",
+    ];
     node.wait_for_http("/readyz?verbose", &report);
 
     fs::rename(&moved, &key).unwrap();
