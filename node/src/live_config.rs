@@ -10,8 +10,11 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use quorate_admin::api::{Code, ConfigEntry, ConfigReloaded, Problem};
-use quorate_broker::{BrokerConfig, Configurator, ListenerError, StartError};
-use quorate_conf::{Config, ConfigError, LoadedConfig, SessionsConfig, Sources};
+use quorate_broker::{Broker, BrokerConfig, Configurator, ListenerError, StartError};
+use quorate_conf::{
+    Config, ConfigError, HttpAuthConfig, JwtConfig, LoadedConfig, PostgresAuthConfig,
+    SessionsConfig, Sources,
+};
 use quorate_core::StorageLimits;
 use quorate_model::cluster::config::ConfigOverrides;
 use quorate_wiring::ClusterHandle;
@@ -166,20 +169,7 @@ impl LiveConfig {
         };
         let errors = self.configure_broker(&state);
         // The files were valid at startup, but a core starts a broker in each cluster.
-        // A cluster-wide value is left out, because it could make every node unready at once.
-        let effective = self.get();
-        let mut unopened = Vec::new();
-        for listener in &effective.config.listeners.enabled {
-            let name = listener.id.to_string();
-            let is_local = own.iter().any(|local| {
-                local.id == listener.id
-                    && local.tls == listener.tls
-                    && local.common.bind == listener.common.bind
-            });
-            if is_local && has_failed(&name, &errors) {
-                unopened.push(name);
-            }
-        }
+        let unopened = blocked_by_own_files(&state.local.config, &errors);
         self.status.lock().unopened = unopened;
         errors.into_iter().find(is_own).map_or(Ok(()), Err)
     }
@@ -390,11 +380,35 @@ impl LiveConfig {
         for error in failures.iter().filter(|failure| !known.contains(failure)) {
             tracing::warn!(%error, "part of the configuration is not in force");
         }
+        let blocked = blocked_by_own_files(&state.local.config, &errors);
         let mut status = self.status.lock();
         status.failures = failures;
-        status.unopened.retain(|name| has_failed(name, &errors));
+        status.unopened.retain(|name| blocked.contains(name));
         errors
     }
+}
+
+/// The failed listeners that would fail with the `local` configuration too. A failure that only a
+/// cluster-wide value causes is left out, because it could make every node unready at once.
+fn blocked_by_own_files(local: &Config, errors: &[StartError]) -> Vec<String> {
+    let mut names = Vec::new();
+    for listener in &local.listeners.enabled {
+        let name = listener.id.to_string();
+        if !has_failed(&name, errors) {
+            continue;
+        }
+        let alone = BrokerConfig {
+            listeners: vec![listener.clone()],
+            auth_jwt: JwtConfig::default(),
+            auth_http: HttpAuthConfig::default(),
+            auth_postgres: PostgresAuthConfig::default(),
+            ..broker_config(local)
+        };
+        if Broker::validate_config(&alone).is_err() {
+            names.push(name);
+        }
+    }
+    names
 }
 
 fn has_failed(listener: &str, errors: &[StartError]) -> bool {
