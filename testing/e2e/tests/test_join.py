@@ -65,3 +65,14 @@ def test_resumed_join_keeps_delayed_messages(binary):
         restart_with_quorum(node, target)
         wait_until("the join stops", lambda: has_logged(node, "stored messages: 1"), 60)
         assert node.query("delayed", "list")["total"] == 1
+
+
+def test_join_of_a_node_with_declared_objects_survives_a_restart(binary, tmp_path):
+    path = tmp_path / "declarations.toml"
+    # The comments make the file slower to load than an admission is to get.
+    path.write_text("[[queue]]\nname = 'jobs'\ntopics = ['jobs']\n" + "#\n" * 1_000_000)
+    with node_and_target(binary, [f"cluster.declarations={path}"]) as (node, target):
+        start_waiting_join(node, target)
+        restart_with_quorum(node, target)
+        wait_until("the node has joined", node.is_ready, 60)
+        assert node.query("cluster", "status")["quorum"]["voters"] == 3
