@@ -81,11 +81,12 @@ pub use bootstrap::init::InitError;
 pub use clock::{SystemClock, TimeSource};
 pub use config::{CompactionConfig, CoreConfig, CoreLimits, StorageLimits};
 pub use lifecycle::active_member::SyncGeneration;
-pub use lifecycle::join::{Declarations, DeclaredNames, JoinOptions};
+pub use lifecycle::join::JoinOptions;
 pub use lifecycle::recovery::{GroupPlan, RecoveryError, RecoveryPlan};
 pub use lifecycle::tenure::Tenure;
 pub use local::bootstrap_mode::{BootstrapDiscovery, BootstrapMode};
 pub use local::context::NodeSettings;
+pub use local::declarations::{Declarations, DeclaredNames};
 pub use local::error::NodeError;
 pub use local::identity::{
     Candidacy, Founding, MemberStage, Membership, MembershipState, NodeIdentity, PendingJoin,

@@ -14,13 +14,11 @@ use crate::watched_file::{self, WatchedFile};
 
 pub(crate) struct DeclarationsFile(Arc<DeclaredObjects>);
 
-/// Tells a core what its file declares when it starts, since an unchanged file is not applied.
-pub(crate) async fn announce(node: &LocalNode) {
-    if let Some(path) = DeclarationsFile::path(&node.config)
-        && let Ok(file) = watched_file::load::<DeclarationsFile>(path).await
-    {
-        file.announce(node);
-    }
+/// What a core's file declares when it starts, since an unchanged file is not applied.
+pub(crate) async fn load(config: &Config) -> Option<Arc<DeclaredObjects>> {
+    let path = DeclarationsFile::path(config)?;
+    let file = watched_file::load::<DeclarationsFile>(path).await.ok()?;
+    Some(file.0)
 }
 
 impl DeclarationsFile {

@@ -14,7 +14,7 @@ use quorate_admin::api::{Code, Problem};
 use quorate_admin::{AdminSocket, ServerTls, serve_tcp, serve_unix};
 use quorate_broker::{Peers, ServingLease};
 use quorate_conf::Config;
-use quorate_core::{BootstrapDiscovery, CoreConfig, SystemClock};
+use quorate_core::{BootstrapDiscovery, CoreConfig, Declarations, SystemClock};
 use quorate_core::{BootstrapMode, CoreNode, NodeError, NodeSettings, Phase, Platform};
 use quorate_model::cluster::member::Roles;
 use quorate_model::object::NO_KAFKA_SUFFIX;
@@ -31,7 +31,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
 use crate::access_file::AccessFile;
-use crate::admin::{self, LocalNode, problems};
+use crate::admin::{self, DeclaredObjects, LocalNode, problems};
 use crate::certificates::Certificates;
 use crate::data_dir::{ADMIN_SOCKET_FILE, DataDir, set_private_umask};
 use crate::declarations_file::{self, DeclarationsFile};
@@ -137,7 +137,9 @@ async fn serve(
         replicant_secret.as_ref(),
         &platform,
     );
+    let declarations = declarations_file::load(&config).await;
     let components = Components {
+        declarations,
         pki,
         cookie,
         replicant_secret,
@@ -168,7 +170,6 @@ async fn serve(
         discovery.clone(),
         certificates,
     ));
-    declarations_file::announce(&local_node).await;
     watched_file::register::<AccessFile>(&local_node);
     watched_file::register::<DeclarationsFile>(&local_node);
     let service = admin::service(Arc::clone(&local_node));
@@ -258,6 +259,7 @@ pub(crate) fn load_admin_tls(config: &Config) -> Result<Option<ServerTls>, Probl
 
 /// What a core or replicant is built from, besides its configuration.
 struct Components {
+    declarations: Option<Arc<DeclaredObjects>>,
     /// Certificate, key and CAs from the operator's files, if the built-in CA is not used.
     pki: Option<Credentials>,
     cookie: Option<CookieKey>,
@@ -380,6 +382,9 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         forward_handler: Arc::new(peers),
         broker_problems: problems_source(metrics.clone()),
         client_count: Arc::new(move || metrics.client_count()),
+        declarations: components
+            .declarations
+            .map(|declared| declared as Arc<dyn Declarations>),
         adjust_config: Box::new(move |core| CoreConfig {
             storage: Arc::clone(&storage),
             cluster: cluster.clone(),

@@ -9,7 +9,7 @@
 //! afterwards the old data is discarded. Retries are safe because admission is idempotent for a
 //! given node ID.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use quorate_model::admin::Holder;
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::ids::{NodeId, ObjectId, TenantId};
-use quorate_model::object::{Catalog, ObjectKind, ObjectName, Options, Partition};
+use quorate_model::object::Partition;
 use quorate_model::state::ClusterState;
 use quorate_transport::admission::{AdmissionError, AdmissionGrant, Applicant};
 use quorate_transport::{JoinToken, NodeKey};
@@ -27,6 +27,7 @@ use crate::lifecycle::active_member::ActiveMember;
 use crate::lifecycle::application::Application;
 use crate::lifecycle::driver::Lifecycle;
 use crate::local::context::NodeContext;
+use crate::local::declarations::{Declarations, DeclaredNames};
 use crate::local::identity::{MemberStage, Membership, MembershipState, PendingJoin};
 use crate::local::identity_store::IdentityStore;
 use crate::local::platform::FaultPoint;
@@ -51,25 +52,6 @@ pub struct JoinOptions {
     pub may_wipe: bool,
 }
 
-/// This node's declarations file, which is applied again after a join.
-pub trait Declarations: Send + Sync {
-    /// Finds the objects and schemas that the file would create just as they are in `catalog`.
-    /// `secrets` are those of the sinks and sources. No lock on the cluster state is held.
-    fn unedited(
-        &self,
-        catalog: &Catalog,
-        secrets: &BTreeMap<ObjectId, Options>,
-        cluster_version: u16,
-    ) -> DeclaredNames;
-}
-
-/// What the declarations file brings back after a join, and so is not data of the node's own.
-#[derive(Debug, Default)]
-pub struct DeclaredNames {
-    pub objects: BTreeSet<(ObjectKind, ObjectName)>,
-    pub schemas: BTreeSet<ObjectName>,
-}
-
 pub(crate) struct Joiner {
     context: Arc<NodeContext>,
     identity: Arc<IdentityStore>,
@@ -77,7 +59,6 @@ pub(crate) struct Joiner {
     lifecycle: Arc<Lifecycle>,
     /// Wakes the join task when its options have changed or it was cancelled.
     join_updated: Notify,
-    /// `None` just after a restart too, when a resumed join counts every object as data.
     declarations: Mutex<Option<Arc<dyn Declarations>>>,
 }
 
@@ -88,13 +69,14 @@ impl Joiner {
         operation: OperationStatus,
         lifecycle: Arc<Lifecycle>,
     ) -> Self {
+        let declarations = Mutex::new(context.settings.declarations.clone());
         Self {
             context,
             identity,
             operation,
             lifecycle,
             join_updated: Notify::new(),
-            declarations: Mutex::default(),
+            declarations,
         }
     }
 

@@ -20,6 +20,7 @@ use tokio::sync::SetOnce;
 use crate::clock::TimeSource;
 use crate::config::CoreConfig;
 use crate::local::bootstrap_mode::BootstrapMode;
+use crate::local::declarations::Declarations;
 use crate::local::error::NodeError;
 use crate::local::identity::Membership;
 use crate::local::platform::{FaultPoint, Platform};
@@ -55,6 +56,8 @@ pub struct NodeSettings {
     pub broker_problems: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     /// Returns the number of connected MQTT clients, or `None` if this node has no broker.
     pub client_count: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
+    /// As of startup, when a pending join resumes.
+    pub declarations: Option<Arc<dyn Declarations>>,
     /// Adjusts the default `CoreConfig` before each incarnation starts.
     pub adjust_config: Box<dyn Fn(CoreConfig) -> CoreConfig + Send + Sync>,
 }

@@ -178,6 +178,7 @@ fn core_settings(config: &Config, peers: Peers) -> NodeSettings {
         forward_handler: Arc::new(peers),
         broker_problems: Arc::new(Vec::<String>::new),
         client_count: Arc::new(|| None),
+        declarations: None,
         adjust_config: Box::new(move |core| CoreConfig {
             storage: Arc::clone(&storage),
             ..core

@@ -353,6 +353,7 @@ impl TestMachine {
             forward_handler: Arc::new(NoForwarding),
             broker_problems: Arc::new(Vec::new),
             client_count: Arc::new(|| None),
+            declarations: None,
             // No session reads the message log in these tests, so by default it is not trimmed.
             adjust_config: Box::new(move |config| CoreConfig {
                 trims_message_log,

@@ -150,6 +150,7 @@ impl<S: Scenario> Process<S> {
             forward_handler: Arc::new(NoForwarding),
             broker_problems: Arc::new(Vec::new),
             client_count: Arc::new(|| None),
+            declarations: None,
             adjust_config: Box::new(move |config| {
                 adjust(CoreConfig {
                     compaction: CompactionConfig {
