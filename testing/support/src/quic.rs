@@ -2,7 +2,7 @@
 //! `Client`, the tests' MQTT client, can run over them.
 
 use std::io::{self, Read, Write};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -99,6 +99,13 @@ impl QuicClient {
 
     pub fn client_on_new_stream(&self, version: Version) -> Client {
         Client::from_stream(Box::new(self.open_stream()), version)
+    }
+
+    /// Moves the connection to a new port of `address`.
+    pub fn migrate_to(&self, address: IpAddr) {
+        let _runtime_guard = self.runtime.enter();
+        let socket = UdpSocket::bind((address, 0)).unwrap();
+        self.endpoint.rebind(socket).unwrap();
     }
 
     /// Waits until the connection is closed and returns the reason.

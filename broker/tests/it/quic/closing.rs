@@ -5,6 +5,7 @@
 
 use std::assert_matches;
 use std::io::Read;
+use std::net::UdpSocket;
 
 use quinn::{TransportConfig, VarInt};
 use quorate_model::retained::QoS;
@@ -14,8 +15,8 @@ use quorate_mqtt::version::Version;
 
 use super::{QuicFixture, open_stream};
 use crate::support::{
-    Client, QuicClient, QuicStream, SHORT_TIMEOUT, last_will, message, persistent_connect,
-    wait_until,
+    Client, QuicClient, QuicStream, SHORT_TIMEOUT, TEST_TIMEOUT, TestCa, last_will, message,
+    persistent_connect, wait_until,
 };
 
 const CLOSE_METHODS: [fn(&QuicStream); 3] =
@@ -123,6 +124,52 @@ fn drain_closes_all_connections_gracefully() {
     without_streams.wait_closed();
     drop((connection, publisher));
     drain_thread.join().unwrap();
+}
+
+/// Other systems have only one loopback address.
+#[cfg(target_os = "linux")]
+#[test]
+fn ban_disconnects_a_client_that_has_migrated_to_its_address() {
+    use quorate_model::cluster::ban::Ban;
+    use quorate_model::state::command::Command;
+
+    use crate::support::tenants::ban_subject;
+
+    let fixture = QuicFixture::start();
+    let (_other, mut spared) = fixture.client(Version::V5, "staying");
+    let (connection, mut control) = fixture.client(Version::V5, "moving");
+    connection.migrate_to([127, 0, 0, 9].into());
+    control.expect_nothing_pending();
+    fixture.broker.control_plane.commit(Command::Ban {
+        subject: ban_subject("address:127.0.0.9"),
+        ban: Ban {
+            reason: String::new(),
+            until: None,
+        },
+    });
+    control.expect_disconnect(ReasonCode::AdministrativeAction);
+    spared.expect_nothing_pending();
+}
+
+#[test]
+fn stateless_reset_token_survives_a_restart_and_differs_between_nodes() {
+    let mut ca = TestCa::generate();
+    let mut tokens = Vec::new();
+    for name in ["one", "one", "two"] {
+        let fixture = QuicFixture::with_config(ca, |config| config.node_name = name.to_owned());
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+        // A packet with a short header and an unknown connection ID.
+        socket
+            .send_to(&[0x40; 100], fixture.broker.address)
+            .unwrap();
+        let mut reset = [0; 100];
+        let length = socket.recv(&mut reset).unwrap();
+        tokens.push(reset[length - 16..length].to_vec());
+        ca = fixture.ca;
+    }
+    assert_eq!(tokens[0], tokens[1]);
+    assert_ne!(tokens[0], tokens[2]);
 }
 
 #[test]

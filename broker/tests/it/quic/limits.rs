@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use quinn::{TransportConfig, VarInt};
-use quorate_conf::HumanDuration;
+use quorate_conf::{ByteSize, HumanDuration};
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use super::{QuicFixture, open_stream};
-use crate::support::{Client, SHORT_TIMEOUT, message, wait_until};
+use crate::support::{Client, SHORT_TIMEOUT, TestCa, encode_packet, message, wait_until};
 
 #[test]
 fn connection_without_connect_times_out() {
@@ -42,6 +42,40 @@ fn connection_without_connect_times_out() {
     let (_connection, mut client) = fixture.client(Version::V5, "quiet");
     std::thread::sleep(timeout + Duration::from_millis(500));
     client.expect_nothing_pending();
+}
+
+#[test]
+fn idle_client_outlives_its_own_quic_idle_timeout() {
+    let fixture = QuicFixture::start();
+    let idle_timeout = Duration::from_secs(8);
+    let mut transport = TransportConfig::default();
+    transport.max_idle_timeout(Some(idle_timeout.try_into().unwrap()));
+    let hasty = fixture.try_open(&["mqtt"], transport).unwrap();
+    let mut client = hasty.connect(&Connect::new(Version::V5, "hasty"));
+    // This one has quinn's default of 30 seconds.
+    let (patient, _control) = fixture.client(Version::V5, "patient");
+    std::thread::sleep(idle_timeout + Duration::from_secs(2));
+    // The broker pings with a MAX_DATA frame.
+    assert_eq!(patient.connection.stats().frame_rx.max_data, 0);
+    client.expect_nothing_pending();
+}
+
+#[test]
+fn partial_packets_on_data_streams_count_towards_a_limit() {
+    let fixture = QuicFixture::with_config(TestCa::generate(), |config| {
+        config.mqtt.max_partial_packet_bytes = ByteSize::new(100_000);
+    });
+    let payload = vec![1; 70_000];
+    let publish = Packet::Publish(message("a", QoS::AtMostOnce, &payload));
+    let packet = encode_packet(Version::V5, &publish);
+    let (connection, _control) = fixture.client(Version::V5, "hoarding");
+    let mut streams = [(); 3].map(|()| connection.client_on_new_stream(Version::V5));
+    for stream in &mut streams {
+        stream.send_bytes(&packet[..60_000]);
+    }
+    let reason = connection.wait_closed();
+    assert!(reason.contains("max_partial_packet_bytes"), "{reason}");
+    wait_until(|| fixture.broker.connection_count() == 0);
 }
 
 #[test]

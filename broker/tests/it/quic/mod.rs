@@ -16,6 +16,7 @@ mod protocol_errors;
 mod single_stream;
 
 use quinn::TransportConfig;
+use quorate_broker::BrokerConfig;
 use quorate_conf::ListenerConfig;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Connect;
@@ -45,6 +46,15 @@ impl QuicFixture {
             broker: TestBroker::with_listeners(vec![listener, tcp_listener()]),
             ca,
         }
+    }
+
+    /// The broker's certificate is the one that `ca` has issued last.
+    fn with_config(ca: TestCa, configure: impl FnOnce(&mut BrokerConfig)) -> Self {
+        let broker = TestBroker::with_config(|config| {
+            config.listeners = vec![quic_listener(server_config(&ca)), tcp_listener()];
+            configure(config);
+        });
+        Self { ca, broker }
     }
 
     fn try_open(&self, alpn: &[&str], transport: TransportConfig) -> Result<QuicClient, String> {

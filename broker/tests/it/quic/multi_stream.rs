@@ -204,8 +204,6 @@ fn concurrent_large_packets_are_all_delivered() {
         .map(|_| connection.client_on_new_stream(Version::V5))
         .collect();
     let mut watcher = fixture.watcher();
-    // All four packets fit in the flow-control windows at once, so no stream has to wait for
-    // another to finish.
     for (number, stream) in (1..).zip(&mut streams) {
         let publish = numbered_message(number, "large", QoS::AtLeastOnce, &[3; 100_000]);
         stream.send(&Packet::Publish(publish));
@@ -215,6 +213,26 @@ fn concurrent_large_packets_are_all_delivered() {
         watcher.expect_message("large", &[3; 100_000]);
     }
     control.expect_nothing_pending();
+}
+
+#[test]
+fn interleaved_packets_that_exceed_the_connection_window_are_all_acknowledged() {
+    let fixture = QuicFixture::start();
+    let (connection, mut control) = fixture.client(Version::V5, "heavy");
+    let payload = vec![3; 220_000];
+    let mut unfinished = Vec::new();
+    for id in 1..=4 {
+        let mut stream = connection.client_on_new_stream(Version::V5);
+        let mut packet = encode_publish(numbered_message(id, "large", QoS::AtLeastOnce, &payload));
+        let rest = packet.split_off(210_000);
+        stream.send_bytes(&packet);
+        unfinished.push((stream, rest));
+    }
+    control.expect_nothing_pending();
+    for (mut stream, rest) in unfinished.into_iter().rev() {
+        stream.send_bytes(&rest);
+        assert_matches!(stream.receive().packet(), Packet::PubAck(_));
+    }
 }
 
 #[test]

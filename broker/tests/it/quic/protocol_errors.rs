@@ -38,6 +38,21 @@ fn connection_level_packets_on_data_stream_are_protocol_errors() {
 }
 
 #[test]
+fn client_is_told_which_rule_for_streams_it_has_broken() {
+    let fixture = QuicFixture::start();
+    let (connection, mut control) = fixture.client(Version::V5, "misusing");
+    let mut data = connection.client_on_new_stream(Version::V5);
+    data.send(&Packet::PingReq);
+    let received = control.receive();
+    assert_eq!(received.as_disconnect().diagnostics.reason_string, None);
+    let reason = connection.wait_closed();
+    assert!(
+        reason.contains("only allowed on the control stream"),
+        "{reason}"
+    );
+}
+
+#[test]
 fn disconnect_on_data_stream_publishes_will() {
     let fixture = QuicFixture::start();
     let mut watcher = fixture.watcher();
