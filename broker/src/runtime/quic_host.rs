@@ -44,6 +44,10 @@ impl QuicHost for BrokerQuicHost {
         self.shared.limits.get().max_packet_bytes as usize
     }
 
+    fn max_partial_packet_bytes(&self) -> usize {
+        self.shared.config.mqtt.max_partial_packet_bytes.bytes() as usize
+    }
+
     fn hash_seed(&self) -> u64 {
         self.shared.config.hash_seed
     }
@@ -78,6 +82,10 @@ impl QuicHost for BrokerQuicHost {
             QuicRefusal::Shed => {
                 let detail = &"closed before its first QUIC stream, to make room for another";
                 Refusal::before_connect(RefusalCause::ConnectionLimit, detail)
+            }
+            QuicRefusal::PartialPackets => {
+                let detail = &"closed because its QUIC streams exceeded max_partial_packet_bytes";
+                Refusal::before_connect(RefusalCause::QuotaExceeded, detail)
             }
             QuicRefusal::Flood => {
                 let detail = &"closed for a flood of QUIC datagrams without stream data";

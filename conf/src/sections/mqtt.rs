@@ -44,8 +44,8 @@ section! {
         pub max_packet_size: ByteSize,
 
         /// Maximum total size of the partially received packets of all clients on this node. Above
-        /// it, the client with the most buffered bytes is disconnected. A QUIC client with several
-        /// streams may buffer up to one more packet plus 1MB.
+        /// it, the client with the most buffered bytes is disconnected. Each QUIC listener may
+        /// buffer as much again for its clients with several streams, plus 1MB for each of them.
         #[key(size(1..=MAX_MEMORY_BYTES), default = "1GB")]
         pub max_partial_packet_bytes: ByteSize,
 

@@ -21,6 +21,7 @@ use super::flood::FloodWatch;
 use super::handshakes::{HandshakeId, Handshakes};
 use super::host::{QuicHost, QuicRefusal};
 use super::listener::ListenerCommand;
+use super::partial_packets::{Account, PartialPackets};
 use super::suspects::{Standing, Suspects};
 use crate::socket::Socket;
 use crate::tls::{ClientNames, ReloadableTls};
@@ -47,6 +48,7 @@ pub(super) struct AcceptState {
     handshakes: Mutex<Handshakes<(ConnectionPermit, oneshot::Sender<()>)>>,
     suspects: Mutex<Suspects>,
     paused_handshakes: Semaphore,
+    partial_packets: Arc<PartialPackets>,
 }
 
 /// Counts a connection against the listener's connection limit until dropped.
@@ -140,8 +142,10 @@ impl Drop for Handshake {
 
 impl AcceptState {
     pub(super) fn new(host: Box<dyn QuicHost>) -> Self {
+        let partial_packets = Arc::new(PartialPackets::new(host.max_partial_packet_bytes()));
         Self {
             host,
+            partial_packets,
             floods: Arc::default(),
             handshakes: Mutex::default(),
             suspects: Mutex::default(),
@@ -251,12 +255,14 @@ pub(super) async fn serve(
         hash_seed: state.host.hash_seed(),
     };
     let bytes_read = Arc::new(AtomicU64::new(0));
+    let account = Arc::new(Account::new(&state.partial_packets));
     let mut relay = pin!(bridge::run(
         connection.clone(),
         streams,
         bridge_socket,
         reactor_released,
         limits,
+        Arc::clone(&account),
         Arc::clone(&bytes_read),
     ));
     tokio::select! {
@@ -266,6 +272,9 @@ pub(super) async fn serve(
             on_flood();
             relay.await;
         }
+    }
+    if account.is_evicted() {
+        state.host.on_refused(peer, &QuicRefusal::PartialPackets);
     }
 }
 

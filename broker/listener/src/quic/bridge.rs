@@ -11,11 +11,12 @@ use quinn::{Connection, RecvStream, SendStream, VarInt};
 use quorate_mqtt::codec::frame::MAX_FIXED_HEADER_BYTES;
 use quorate_mqtt::version::Version;
 use tokio::net::UnixStream;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::demux::{Demux, StreamKey, StreamRef};
+use super::partial_packets::Account;
 use super::split::{SplitError, split_packets};
 use super::stream_queues::{LazyStreamQueues, StreamReceiver};
 use super::uplink::{Uplink, UplinkClosed};
@@ -37,9 +38,8 @@ pub(super) struct Bridge {
     /// The MQTT version, once it has been read from the CONNECT.
     pub(super) version: OnceLock<Version>,
     pub(super) stage: watch::Sender<Stage>,
-    /// A stream must hold this single permit while it buffers a large, incomplete packet. That
-    /// bounds the memory that a client can occupy by opening many streams.
-    pub(super) large_packet_permit: Semaphore,
+    /// Counts the incomplete packets of all streams.
+    pub(super) account: Arc<Account>,
     /// The total of all streams, against which `flood` judges the datagrams.
     bytes_read: Arc<AtomicU64>,
 }
@@ -77,6 +77,7 @@ pub(super) async fn run(
     socket: UnixStream,
     reactor_released: oneshot::Receiver<()>,
     limits: BridgeLimits,
+    account: Arc<Account>,
     bytes_read: Arc<AtomicU64>,
 ) {
     let (from_reactor, to_reactor) = socket.into_split();
@@ -90,7 +91,7 @@ pub(super) async fn run(
         streams: Mutex::new(LazyStreamQueues::Unused(stream_guard)),
         version: OnceLock::new(),
         stage,
-        large_packet_permit: Semaphore::new(1),
+        account,
         bytes_read,
     });
     let mut tasks = JoinSet::new();
@@ -112,6 +113,12 @@ pub(super) async fn run(
             () = &mut downlink => break,
             () = &mut flush_deadline => break,
             Some(result) = tasks.join_next() => propagate_panic(result),
+            () = bridge.account.wait_for_eviction(), if !tasks.is_empty() => {
+                connection.close(VarInt::from_u32(0), b"mqtt.max_partial_packet_bytes exceeded");
+                // Under backpressure, the tasks would keep their buffers.
+                tasks.shutdown().await;
+                bridge.uplink.lock().await.shutdown().await;
+            }
         }
     }
     let _ = timeout(CLIENT_CLOSE_TIMEOUT, connection.closed()).await;

@@ -19,6 +19,8 @@ pub enum QuicRefusal {
     Shed,
     /// It sent far more datagrams than its streams explain.
     Flood,
+    /// It held the most bytes of incomplete packets when the listener had too many.
+    PartialPackets,
 }
 
 /// The broker's side of one QUIC listener. It is called from the listener's threads, never for a
@@ -31,6 +33,9 @@ pub trait QuicHost: Send + Sync {
 
     /// The size limit on packets from a new connection.
     fn max_packet_bytes(&self) -> usize;
+
+    /// The limit on the incomplete packets that all bridges of the listener hold together.
+    fn max_partial_packet_bytes(&self) -> usize;
 
     /// Seeds the hash tables that decide on which stream each outgoing packet is sent.
     fn hash_seed(&self) -> u64;

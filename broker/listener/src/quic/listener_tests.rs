@@ -37,6 +37,10 @@ impl QuicHost for IdleHost {
         1024
     }
 
+    fn max_partial_packet_bytes(&self) -> usize {
+        1024
+    }
+
     fn hash_seed(&self) -> u64 {
         0
     }

@@ -17,6 +17,7 @@
 //!
 //! - `listener`, `accept`, `config`: accepting connections, on behalf of a `host`.
 //! - `bridge`, `uplink`, `downlink`, `data_stream`, `stream_queues`: relaying bytes.
+//! - `partial_packets`: limiting the memory for packets that have arrived in part.
 //! - `handshakes`: shedding connections that open no stream.
 //! - `gate`, `strays`, `buckets`: discarding floods that belong to no connection.
 //! - `pacer`, `flood`: slowing down or closing a client that would saturate its thread.
@@ -39,6 +40,7 @@ mod host;
 mod listener;
 mod pacer;
 mod packet_head;
+mod partial_packets;
 mod split;
 mod strays;
 mod stream_queues;

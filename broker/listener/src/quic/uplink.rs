@@ -22,9 +22,6 @@ use super::packet_head::{VERSION_PREFIX_BYTES, connect_version};
 
 /// Maximum size of one read from a stream.
 const READ_CHUNK_BYTES: usize = 64 * 1024;
-/// Every stream may buffer a partial packet of up to this size. To buffer more, a stream needs the
-/// bridge's `large_packet_permit`, which only one stream holds at a time.
-const SMALL_PACKET_BYTES: usize = 16 * 1024;
 /// A PINGRESP, which no client may send. Injecting it makes the reactor disconnect the client with
 /// a protocol error.
 const ILLEGAL_PACKET: [u8; 2] = [0xd0, 0];
@@ -55,8 +52,11 @@ impl Uplink {
         if self.is_closed {
             return Err(UplinkClosed);
         }
+        // If the write fails or its task is aborted, no bytes may follow the truncated packet.
+        self.is_closed = true;
         let result = self.socket.write_all(bytes).await;
-        result.map_err(|_: io::Error| self.close())?;
+        result.map_err(|_: io::Error| UplinkClosed)?;
+        self.is_closed = false;
         if let Some(pause) = self.pacer.on_chunk(bytes.len()) {
             sleep(pause).await;
         }
@@ -171,7 +171,7 @@ pub(super) async fn relay_packets(
     mut stop: oneshot::Receiver<()>,
 ) -> Result<(), UplinkClosed> {
     let mut partial = BytesMut::new();
-    let mut large_permit = None;
+    let mut charge = bridge.account.new_charge();
     loop {
         if partial.is_empty() {
             let consumed = bridge.forward_packets(source, &input).await?;
@@ -185,11 +185,7 @@ pub(super) async fn relay_packets(
                 partial = BytesMut::from(&partial[consumed..]);
             }
         }
-        if partial.len() <= SMALL_PACKET_BYTES {
-            large_permit = None;
-        } else if large_permit.is_none() {
-            large_permit = bridge.large_packet_permit.acquire().await.ok();
-        }
+        charge.set(partial.len());
         let chunk = tokio::select! {
             _ = &mut stop => return Ok(()),
             chunk = from_client.read_chunk(READ_CHUNK_BYTES, true) => chunk,
