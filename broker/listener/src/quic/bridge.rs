@@ -15,12 +15,13 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::config::CONNECTION_WINDOW_BYTES;
 use super::demux::{Demux, StreamKey, StreamRef};
 use super::partial_packets::Account;
 use super::split::{SplitError, split_packets};
 use super::stream_queues::{LazyStreamQueues, StreamReceiver};
 use super::uplink::{Uplink, UplinkClosed};
-use super::{data_stream, downlink, uplink};
+use super::{data_stream, downlink, keep_alive, uplink};
 
 /// Time allowed for delivering the remaining output after the reactor *releases* the connection,
 /// that is, drops its end of the bridge.
@@ -97,6 +98,7 @@ pub(super) async fn run(
     let mut tasks = JoinSet::new();
     tasks.spawn(uplink::run_control(Arc::clone(&bridge), from_client));
     tasks.spawn(accept_streams(Arc::clone(&bridge), connection.clone()));
+    tasks.spawn(keep_alive::run(connection.clone(), CONNECTION_WINDOW_BYTES));
     let mut downlink = pin!(downlink::run(
         &bridge,
         from_reactor,

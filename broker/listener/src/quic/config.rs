@@ -11,6 +11,7 @@ use quinn::{
 };
 use quinn_proto::InvalidCid;
 
+use super::keep_alive::{IDLE_TIMEOUT_MS, IdleTimeoutReader};
 use super::strays::Strays;
 
 /// Concurrent streams per client: one control stream, and the rest data streams.
@@ -20,10 +21,6 @@ const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 512 * 1024;
 /// Limit on bytes sent to a client and not yet acknowledged.
 const SEND_WINDOW_BYTES: u64 = 512 * 1024;
-/// An unresponsive client is dropped after this time, whatever its MQTT keep-alive. Idle clients
-/// are pinged four times per timeout.
-const IDLE_TIMEOUT_MS: u32 = 3_600_000;
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(IDLE_TIMEOUT_MS as u64 / 4);
 /// Limits on connections waiting to be accepted: their number, and the bytes buffered for each and
 /// in total.
 const MAX_INCOMING: usize = 1024;
@@ -83,6 +80,7 @@ pub(super) fn server_config(
     // This fails only if the crypto provider lacks the cipher suite for QUIC Initial packets, and
     // all providers have that suite.
     let crypto = crypto.map_err(|error| rustls::Error::General(error.to_string()))?;
+    let crypto = IdleTimeoutReader(Arc::new(crypto));
     let mut transport = TransportConfig::default();
     transport
         .max_concurrent_bidi_streams(MAX_STREAMS.into())
@@ -92,8 +90,7 @@ pub(super) fn server_config(
         .stream_receive_window(STREAM_WINDOW_BYTES.into())
         .receive_window(CONNECTION_WINDOW_BYTES.into())
         .send_window(SEND_WINDOW_BYTES)
-        .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(IDLE_TIMEOUT_MS))))
-        .keep_alive_interval(Some(KEEP_ALIVE_INTERVAL));
+        .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(IDLE_TIMEOUT_MS))));
     let mut config = ServerConfig::with_crypto(Arc::new(crypto));
     config
         .transport_config(Arc::new(transport))

@@ -18,6 +18,7 @@
 //! - `listener`, `accept`, `config`: accepting connections, on behalf of a `host`.
 //! - `bridge`, `uplink`, `downlink`, `data_stream`, `stream_queues`: relaying bytes.
 //! - `partial_packets`: limiting the memory for packets that have arrived in part.
+//! - `keep_alive`: pinging a silent client before its QUIC idle timeout.
 //! - `handshakes`: shedding connections that open no stream.
 //! - `gate`, `strays`, `buckets`: discarding floods that belong to no connection.
 //! - `pacer`, `flood`: slowing down or closing a client that would saturate its thread.
@@ -37,6 +38,7 @@ mod flood;
 mod gate;
 mod handshakes;
 mod host;
+mod keep_alive;
 mod listener;
 mod pacer;
 mod packet_head;
