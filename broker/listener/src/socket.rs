@@ -4,7 +4,8 @@
 use std::fmt::Debug;
 use std::io::ErrorKind::{Interrupted, WouldBlock};
 use std::io::{self, IoSlice, Read, Write};
-use std::net::Shutdown;
+use std::net::{IpAddr, Shutdown};
+use std::sync::Weak;
 use std::time::Duration;
 
 use mio::event::Source;
@@ -24,6 +25,8 @@ pub enum Socket {
         stream: UnixStream,
         /// The names in the certificate that the QUIC handshake verified.
         client_names: Option<Box<ClientNames>>,
+        /// Weak, because a connection keeps its listener's port in use.
+        quic: Weak<quinn::Connection>,
         /// Dropping this tells the bridge that the reactor has released the connection.
         _drop_guard: oneshot::Sender<()>,
     },
@@ -56,6 +59,15 @@ impl Socket {
             Self::Tcp(_) | Self::Memory(_) => None,
             Self::Bridge { client_names, .. } => client_names.as_deref(),
         }
+    }
+
+    /// The address that a QUIC client has now. After a migration, the client may not have proved it
+    /// yet, so it must not grant anything.
+    pub fn quic_address(&self) -> Option<IpAddr> {
+        let Self::Bridge { quic, .. } = self else {
+            return None;
+        };
+        Some(quic.upgrade()?.remote_address().ip().to_canonical())
     }
 
     /// Makes closing the socket reset the connection, so that the kernel frees the unsent data.

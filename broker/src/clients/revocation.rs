@@ -124,8 +124,12 @@ impl RevocationHandler<'_> {
         };
         let client = entry.session.client_id();
         let identity = entry.access.identity();
-        let is_banned = entry.connection.is_some()
-            && authorization::is_banned(self.shared, client, identity.user(), identity.address);
+        let is_banned_at =
+            |address| authorization::is_banned(self.shared, client, identity.user(), address);
+        let is_banned = entry.connection.is_some_and(|key| {
+            let migrated = self.connections.get(key).and_then(Connection::quic_address);
+            is_banned_at(identity.address) || migrated.is_some_and(is_banned_at)
+        });
         let certificate = entry.connection.map_or(CertificateState::Valid, |key| {
             authorization::certificate_state(self.shared, self.connections, key)
         });

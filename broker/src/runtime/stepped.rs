@@ -4,7 +4,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::net::UnixStream;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mio::{Events, Token};
@@ -84,6 +84,7 @@ impl SteppedBroker {
         let socket = Socket::Bridge {
             stream: mio::net::UnixStream::from_std(stream),
             client_names,
+            quic: Weak::new(),
             _drop_guard: drop_guard,
         };
         post_socket(&self.shared, listener, socket);

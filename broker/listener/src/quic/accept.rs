@@ -179,7 +179,7 @@ impl AcceptState {
     fn dispatch_to_reactor(
         &self,
         reactor_socket: UnixStream,
-        connection: &Connection,
+        connection: &Arc<Connection>,
         names: Option<ClientNames>,
         deadline: MonotonicTime,
     ) -> oneshot::Receiver<()> {
@@ -187,6 +187,7 @@ impl AcceptState {
         let socket = Socket::Bridge {
             stream: mio::net::UnixStream::from_std(reactor_socket),
             client_names: names.map(Box::new),
+            quic: Arc::downgrade(connection),
             _drop_guard: drop_guard,
         };
         self.host
@@ -249,6 +250,7 @@ pub(super) async fn serve(
             return tracing::warn!(%error, "failed to create socket pair for QUIC connection");
         }
     };
+    let connection = Arc::new(connection);
     let reactor_released = state.dispatch_to_reactor(reactor_socket, &connection, names, deadline);
     let limits = BridgeLimits {
         max_packet_bytes: state.host.max_packet_bytes(),
@@ -257,7 +259,7 @@ pub(super) async fn serve(
     let bytes_read = Arc::new(AtomicU64::new(0));
     let account = Arc::new(Account::new(&state.partial_packets));
     let mut relay = pin!(bridge::run(
-        connection.clone(),
+        Connection::clone(&connection),
         streams,
         bridge_socket,
         reactor_released,

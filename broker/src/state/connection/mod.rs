@@ -22,7 +22,7 @@ mod sequencer;
 mod table;
 
 use std::cell::Cell;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 pub(crate) use contention::NodeContention;
 use fair_share::Usage;
@@ -217,6 +217,11 @@ impl Connection {
     /// Only QUIC connections reach the reactor through a bridge.
     pub(crate) const fn is_quic(&self) -> bool {
         self.socket.is_bridge()
+    }
+
+    /// Differs from the address in `peer` once a QUIC client has migrated.
+    pub(crate) fn quic_address(&self) -> Option<IpAddr> {
+        self.socket.quic_address()
     }
 
     /// Whether the connection can be closed at once to make room, because it has not authenticated

@@ -1646,6 +1646,7 @@ mod tests {
         let socket = Socket::Bridge {
             stream,
             client_names: None,
+            quic: std::sync::Weak::new(),
             _drop_guard: tokio::sync::oneshot::channel().0,
         };
         let peer = ([127, 0, 0, 1], 1).into();
