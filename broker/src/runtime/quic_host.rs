@@ -36,6 +36,10 @@ impl QuicHost for BrokerQuicHost {
         &self.shared.listeners[self.listener_index]
     }
 
+    fn node_name(&self) -> &str {
+        &self.shared.config.node_name
+    }
+
     fn now(&self) -> MonotonicTime {
         self.shared.clock.now()
     }

@@ -10,6 +10,7 @@ use quinn::{
     TransportConfig, VarInt,
 };
 use quinn_proto::InvalidCid;
+use ring::hmac;
 
 use super::keep_alive::{IDLE_TIMEOUT_MS, IdleTimeoutReader};
 use super::strays::Strays;
@@ -21,6 +22,8 @@ const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 512 * 1024;
 /// Limit on bytes sent to a client and not yet acknowledged.
 const SEND_WINDOW_BYTES: u64 = 512 * 1024;
+/// After a crash, every client needs a stateless reset, and quinn's default allows 50 per second.
+const MIN_RESET_INTERVAL: Duration = Duration::from_millis(1);
 /// Limits on connections waiting to be accepted: their number, and the bytes buffered for each and
 /// in total.
 const MAX_INCOMING: usize = 1024;
@@ -67,8 +70,10 @@ impl ConnectionIdGenerator for ConnectionIds {
     }
 }
 
-pub(super) fn endpoint_config(strays: Arc<Strays>) -> EndpointConfig {
-    let mut config = EndpointConfig::default();
+/// With the `reset_key` that it had before a crash, a listener can reset its old connections.
+pub(super) fn endpoint_config(strays: Arc<Strays>, reset_key: &[u8]) -> EndpointConfig {
+    let mut config = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, reset_key)));
+    config.min_reset_interval(MIN_RESET_INTERVAL);
     config.cid_generator(move || Box::new(ConnectionIds::new(Arc::clone(&strays))));
     config
 }
@@ -110,7 +115,7 @@ mod tests {
     /// With 24 random bits, about 75 of these would repeat.
     #[test]
     fn connection_ids_do_not_repeat() {
-        let strays = Strays::new(UdpSocket::bind("127.0.0.1:0").unwrap());
+        let strays = Strays::new(UdpSocket::bind("127.0.0.1:0").unwrap(), 0x5a17);
         let mut generator = ConnectionIds::new(Arc::new(strays));
         let ids: BTreeSet<_> = (0..50_000).map(|_| generator.generate_cid()).collect();
         assert_eq!(ids.len(), 50_000);

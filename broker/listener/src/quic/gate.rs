@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn flood_of_openings_leaves_room_for_other_ports_and_addresses() {
-        let strays = Strays::new(UdpSocket::bind("127.0.0.1:0").unwrap());
+        let strays = Strays::new(UdpSocket::bind("127.0.0.1:0").unwrap(), 0x5a17);
         let mut screen = Screen::new(Arc::new(strays), Arc::default());
         let now = MonotonicTime::from_millis(1);
         let opening = [LONG_HEADER; MIN_OPENING_BYTES];

@@ -29,6 +29,9 @@ pub trait QuicHost: Send + Sync {
     /// The listener's settings, certificates and connection count.
     fn listener(&self) -> &Listener;
 
+    /// Unique in the cluster, and the same after a restart.
+    fn node_name(&self) -> &str;
+
     fn now(&self) -> MonotonicTime;
 
     /// The size limit on packets from a new connection.

@@ -64,8 +64,10 @@ impl QuicListener {
         let state = Arc::new(AcceptState::new(host));
         let endpoint = {
             let _runtime_guard = runtime.enter();
-            let strays = Arc::new(Strays::new(socket.try_clone()?));
-            let config = endpoint_config(Arc::clone(&strays));
+            let [high, low, reset_key @ ..] = endpoint_secret(&*state.host);
+            let tag = u16::from_be_bytes([high, low]);
+            let strays = Arc::new(Strays::new(socket.try_clone()?, tag));
+            let config = endpoint_config(Arc::clone(&strays), &reset_key);
             let socket = TokioRuntime.wrap_udp_socket(socket)?;
             let gate = Arc::new(Gate::new(socket, strays, Arc::clone(&state.floods)));
             Endpoint::new_with_abstract_socket(config, None, gate, Arc::new(TokioRuntime))?
@@ -121,6 +123,19 @@ impl QuicListener {
         self.commands.send_replace(ListenerCommand::Shutdown);
         self.thread
     }
+}
+
+/// A secret that survives a restart. Listeners that share a private key must not share it: each
+/// would hand out the tokens that reset the other's connections (RFC 9000, section 21.11).
+fn endpoint_secret(host: &dyn QuicHost) -> [u8; 32] {
+    let listener = host.listener();
+    let Some(tls) = listener.tls() else {
+        // Without a certificate, there are no connections to protect.
+        return [0; 32];
+    };
+    let config = listener.config();
+    let node = host.node_name();
+    tls.derive_secret(&format!("quorate QUIC listener v1 {} {node}", config.id))
 }
 
 /// Runs on the listener thread: accepts connections and owns the tasks that serve them.

@@ -29,6 +29,10 @@ impl QuicHost for IdleHost {
         &self.0
     }
 
+    fn node_name(&self) -> &str {
+        "idle"
+    }
+
     fn now(&self) -> MonotonicTime {
         MonotonicTime::from_millis(0)
     }

@@ -7,7 +7,6 @@
 //! handshakes of other QUIC versions.
 
 use std::collections::VecDeque;
-use std::hash::{BuildHasher, RandomState};
 use std::net::UdpSocket;
 
 use parking_lot::Mutex;
@@ -50,10 +49,12 @@ struct State {
 }
 
 impl Strays {
-    pub(super) fn new(socket: UdpSocket) -> Self {
+    /// `tag` must survive a restart, or the filter would drop the datagrams of the old connections
+    /// before they are reset.
+    pub(super) fn new(socket: UdpSocket, tag: u16) -> Self {
         Self {
             socket,
-            tag: RandomState::new().hash_one(0) as u16,
+            tag,
             state: Mutex::default(),
         }
     }
@@ -219,7 +220,7 @@ mod tests {
     fn kernel_drops_only_strays_and_only_during_a_flood() {
         let at = MonotonicTime::from_millis;
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let strays = Strays::new(socket.try_clone().unwrap());
+        let strays = Strays::new(socket.try_clone().unwrap(), 0x5a17);
         // The first two differ only in their upper half.
         let [live, ended, other] = [1 << 60, 2 << 60, 3 << 20].map(|bits| strays.tagged_id(bits));
         let untagged = short_packet(live.map(|byte| !byte));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use quorate_conf::{ListenerTls, TlsVersion, Verify};
+use ring::hmac;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::Ticketer;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -34,6 +35,8 @@ const TLS_1_3_ONLY: &[&SupportedProtocolVersion] = &[&TLS13];
 #[derive(Debug)]
 pub struct LoadedTls {
     pub(super) server: Arc<ServerConfig>,
+    /// The private key, for deriving secrets.
+    pub(super) secret: Arc<hmac::Key>,
     pub(super) authorities: Arc<Authorities>,
     pub(super) requires_certificate: bool,
     pub(super) revocations: Revocations,
@@ -51,6 +54,7 @@ pub(super) fn load(
 ) -> Result<LoadedTls, CertificateError> {
     let chain = read_certificates(&config.cert)?;
     let key = read_private_key(&config.key)?;
+    let secret = Arc::new(hmac::Key::new(hmac::HMAC_SHA256, key.secret_der()));
     let cas = if config.verify == Verify::None {
         Vec::new()
     } else {
@@ -106,6 +110,7 @@ pub(super) fn load(
     expiries.extend(next_update.map(|expiry| ("crl", expiry)));
     Ok(LoadedTls {
         server: Arc::new(tls),
+        secret,
         authorities,
         requires_certificate: config.verify == Verify::Required,
         revocations,

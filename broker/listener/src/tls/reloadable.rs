@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use parking_lot::{Mutex, RwLock};
 use quorate_conf::ListenerTls;
 use quorate_model::ids::Timestamp;
+use ring::hmac;
 use rustls::ServerConfig;
 use rustls::time_provider::TimeProvider;
 use rustls_pki_types::{CertificateDer, UnixTime};
@@ -25,6 +26,7 @@ pub struct ReloadableTls {
     clock: Arc<dyn TimeProvider>,
     /// The rustls configuration built from the listener's settings and the contents of its files.
     current: Mutex<Arc<ServerConfig>>,
+    secret: Mutex<Arc<hmac::Key>>,
     authorities: Mutex<Arc<Authorities>>,
     requires_certificate: AtomicBool,
     /// How often `authorities` have lost a CA. Wraps around.
@@ -48,6 +50,7 @@ impl ReloadableTls {
             has_websocket,
             clock,
             current: Mutex::new(loaded.server),
+            secret: Mutex::new(loaded.secret),
             authorities: Mutex::new(loaded.authorities),
             requires_certificate: AtomicBool::new(loaded.requires_certificate),
             ca_removals: AtomicU16::new(0),
@@ -60,6 +63,14 @@ impl ReloadableTls {
     /// The configuration for new connections. Existing connections keep the one they started with.
     pub fn current(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.current.lock())
+    }
+
+    /// A secret that depends only on the private key and on `purpose`.
+    pub(crate) fn derive_secret(&self, purpose: &str) -> [u8; 32] {
+        let key = Arc::clone(&self.secret.lock());
+        let mut secret = [0; 32];
+        secret.copy_from_slice(hmac::sign(&key, purpose.as_bytes()).as_ref());
+        secret
     }
 
     /// Reads the files of `config`. The result takes effect only when passed to [`Self::replace`],
@@ -103,6 +114,7 @@ impl ReloadableTls {
             .requires_certificate
             .swap(is_required, Ordering::AcqRel);
         *self.current.lock() = loaded.server;
+        *self.secret.lock() = loaded.secret;
         // Last, so that whoever reads the new count then gets the new configuration.
         if has_lost_ca {
             self.ca_removals.fetch_add(1, Ordering::Release);
