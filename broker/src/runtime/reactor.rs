@@ -32,6 +32,7 @@ use quorate_model::state::reply::{Rejection, Reply};
 use quorate_mqtt::codec::decode;
 use quorate_mqtt::codec::frame::Frame;
 use quorate_mqtt::message::MessageRef;
+use quorate_mqtt::packet::Packet;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{DisconnectReason, Input, Output, Redispatch};
 use quorate_mqtt::time::MonotonicTime;
@@ -674,6 +675,10 @@ impl Reactor {
         self.delivery_handler().bring_up_to_date(session);
         let version = self.sessions[session].session.negotiated().version;
         let input = match decode(version, frame) {
+            // A QUIC bridge injects this for a violation, which it explains to the client itself.
+            Ok(Packet::PingResp) if self.connections.get(key).is_some_and(Connection::is_quic) => {
+                Input::Disconnect(DisconnectReason::new(ReasonCode::ProtocolError))
+            }
             Ok(packet) => Input::Packet(packet),
             Err(error) => return self.handshake_handler().on_decode_error(key, error),
         };

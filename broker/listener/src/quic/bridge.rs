@@ -39,6 +39,9 @@ pub(super) struct Bridge {
     /// The MQTT version, once it has been read from the CONNECT.
     pub(super) version: OnceLock<Version>,
     pub(super) stage: watch::Sender<Stage>,
+    /// The first rule for streams that the client has broken. The reactor does not know it, so it is
+    /// reported in the QUIC CONNECTION_CLOSE.
+    violation: OnceLock<String>,
     /// Counts the incomplete packets of all streams.
     pub(super) account: Arc<Account>,
     /// The total of all streams, against which `flood` judges the datagrams.
@@ -92,6 +95,7 @@ pub(super) async fn run(
         streams: Mutex::new(LazyStreamQueues::Unused(stream_guard)),
         version: OnceLock::new(),
         stage,
+        violation: OnceLock::new(),
         account,
         bytes_read,
     });
@@ -124,7 +128,8 @@ pub(super) async fn run(
         }
     }
     let _ = timeout(CLIENT_CLOSE_TIMEOUT, connection.closed()).await;
-    connection.close(VarInt::from_u32(0), b"");
+    let reason = bridge.violation.get().map_or("", String::as_str);
+    connection.close(VarInt::from_u32(0), reason.as_bytes());
     tasks.shutdown().await;
 }
 
@@ -234,6 +239,7 @@ impl Bridge {
             // carry. The reactor knows nothing of streams and cannot detect that, so send it an
             // illegal packet instead, which makes it disconnect the client.
             Some(SplitError::Refused(violation)) => {
+                let _ = self.violation.set(violation.to_string());
                 Err(uplink.inject_protocol_error(&violation).await)
             }
             Some(SplitError::Malformed(error)) => {
@@ -264,6 +270,7 @@ impl Bridge {
         };
         if has_lost_packets {
             let reason = "client stopped a data stream with packets outstanding";
+            let _ = self.violation.set(reason.to_owned());
             self.uplink
                 .lock()
                 .await
