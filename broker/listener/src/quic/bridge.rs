@@ -39,8 +39,8 @@ pub(super) struct Bridge {
     /// The MQTT version, once it has been read from the CONNECT.
     pub(super) version: OnceLock<Version>,
     pub(super) stage: watch::Sender<Stage>,
-    /// The first rule for streams that the client has broken. The reactor does not know it, so it is
-    /// reported in the QUIC CONNECTION_CLOSE.
+    /// The first rule for streams that the client has broken. The reactor does not know it, so it
+    /// is reported in the QUIC CONNECTION_CLOSE.
     violation: OnceLock<String>,
     /// Counts the incomplete packets of all streams.
     pub(super) account: Arc<Account>,

@@ -54,7 +54,8 @@ pub(super) async fn run(connection: Connection, receive_window: u32) {
 struct ClientIdleTimeout(Duration);
 
 fn client_idle_timeout(connection: &Connection) -> Option<ClientIdleTimeout> {
-    connection.handshake_data()?.downcast_ref().copied()
+    let data = connection.handshake_data()?;
+    data.downcast_ref::<ClientIdleTimeout>().copied()
 }
 
 /// Returns `None` if the client is not to be pinged.
