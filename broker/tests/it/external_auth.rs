@@ -276,6 +276,42 @@ fn keys_are_rotated_while_clients_stay_connected() {
 }
 
 #[test]
+fn removing_a_key_warns_only_if_it_has_admitted_a_client() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("secret");
+    let broker = TestBroker::in_default_tenant(|_| {});
+    let warns = |extra: &[&str]| {
+        let mut disconnects = Vec::new();
+        broker.reconfigure(|config| {
+            config.auth_jwt.secret = Some(Secret::new(format!("file://{}", file.display())));
+            config.auth_jwt.extra_secrets = extra.iter().copied().map(Secret::new).collect();
+            let consequences = broker.broker().configurator().consequences(config);
+            disconnects = consequences.disconnects;
+        });
+        !disconnects.is_empty()
+    };
+    let log_in = |id: &str, secret: &str| {
+        let token = hs256(secret, r#"{"sub":"carol","exp":4000000000}"#);
+        broker.connect(&guest(id, &token))
+    };
+    std::fs::write(&file, "new").unwrap();
+    warns(&["old", "unused"]);
+    let mut outdated = log_in("a", "old");
+    let mut spared = log_in("b", "new");
+
+    assert!(!warns(&["old"]));
+    outdated.expect_nothing_pending();
+    assert!(warns(&[]));
+    outdated.expect_disconnect(ReasonCode::NotAuthorized);
+    assert!(!warns(&["other"]));
+    spared.expect_nothing_pending();
+
+    // A replaced file is no change of the configuration, and must not hold up a reload.
+    std::fs::write(&file, "newer").unwrap();
+    assert!(!warns(&["other"]));
+}
+
+#[test]
 fn stricter_token_settings_disconnect_only_the_clients_that_fail_them() {
     let broker = TestBroker::start();
     let require = |audience: Option<&str>, issuer: Option<&str>, require_exp: bool| {
