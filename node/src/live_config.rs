@@ -324,12 +324,9 @@ impl LiveConfig {
         let Some(broker) = &state.broker else {
             return Ok(warnings);
         };
-        // Reading a device or a pipe might never end.
-        for file in new.config.credential_files() {
-            if file.metadata().is_ok_and(|metadata| !metadata.is_file()) {
-                let message = format!("{} is not a regular file", file.display());
-                return Err(unchanged(code, &[message]));
-            }
+        if let Some(file) = find_special_file(&new.config) {
+            let message = format!("{} is not a regular file", file.display());
+            return Err(unchanged(code, &[message]));
         }
         let config = broker_config(&new.config);
         if let Some(listener) = broker.exposed(&broker_config(&old.config), &config) {
@@ -425,7 +422,17 @@ fn is_empty_file(path: &Path) -> bool {
         .is_ok_and(|metadata| metadata.is_file() && metadata.len() == 0)
 }
 
+/// Finds a key or certificate that is a device or a pipe, for example. Reading it might never end.
+fn find_special_file(config: &Config) -> Option<&Path> {
+    let mut files = config.credential_files().into_iter();
+    files.find(|file| file.metadata().is_ok_and(|metadata| !metadata.is_file()))
+}
+
 fn disconnects(state: &State, config: &Config) -> Vec<String> {
+    // Such a configuration is refused.
+    if find_special_file(config).is_some() {
+        return Vec::new();
+    }
     match &state.broker {
         Some(broker) => broker.consequences(&broker_config(config)).disconnects,
         None => Vec::new(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use quorate_conf::{AuthMethod, HttpAuthConfig, JwtConfig, PostgresAuthConfig};
 use quorate_model::access::{Method, Policy};
-use quorate_model::ids::TenantId;
+use quorate_model::ids::{TenantId, Timestamp};
 
 use crate::backend::{Backend, BackendKind, Database, HttpBackend};
 use crate::chain::{Chain, Check, Plan};
@@ -173,9 +173,28 @@ impl Authenticator {
         let all_have_subject = self.workers.all_tokens_had_subject();
         let jwt = self.workers.jwt();
         let is_stricter = jwt.is_some_and(|jwt| jwt.demands_less_than(new, all_have_subject));
+        is_stricter && self.accepts_tokens(listener)
+    }
+
+    /// Whether the listener accepts tokens, and `new` lacks a key that may have clients on this node.
+    /// The keys at another `jwks_url` are unknown, and count as lacking. Reads files, which blocks.
+    pub fn would_lose_key(&self, listener: usize, new: &JwtConfig, now: Timestamp) -> bool {
+        if !self.accepts_tokens(listener) {
+            return false;
+        }
+        let Some(old) = self.workers.jwt() else {
+            return false;
+        };
+        let Some(new) = old.successor(new) else {
+            return false;
+        };
+        self.workers.signers.lock().would_lose_one(&old, &new, now)
+    }
+
+    fn accepts_tokens(&self, listener: usize) -> bool {
         let chains = self.chains.read();
         let chain = chains.get(&listener);
-        is_stricter && chain.is_some_and(|chain| chain.has_step(AuthMethod::Jwt))
+        chain.is_some_and(|chain| chain.has_step(AuthMethod::Jwt))
     }
 
     pub fn remove_chain(&self, listener: usize) {

@@ -19,7 +19,7 @@ use tokio::time::{sleep, sleep_until};
 use crate::backend::{Answer, Backend, BackendKind, Failure, RowsDigest};
 use crate::chain::{Check, Plan};
 use crate::error::Refusal;
-use crate::jwt::{Jwt, TokenError};
+use crate::jwt::{Jwt, Signers, TokenError, Verified};
 use crate::login::{Login, Rights, Verdict, Voucher};
 use crate::password;
 use crate::queue::Queue;
@@ -130,6 +130,8 @@ pub(crate) struct Workers {
     jwt: Mutex<Option<Arc<Jwt>>>,
     /// Whether every token that any verifier has accepted had the claim `sub`.
     all_tokens_had_subject: AtomicBool,
+    /// Locked before `jwt`.
+    pub(crate) signers: Mutex<Signers>,
     http: BackendSlot,
     postgres: BackendSlot,
     rechecks: Arc<Rechecks>,
@@ -151,6 +153,7 @@ impl Workers {
         Self {
             jwt: Mutex::default(),
             all_tokens_had_subject: AtomicBool::new(true),
+            signers: Mutex::default(),
             http: BackendSlot::new(),
             postgres: BackendSlot::new(),
             rechecks: Arc::default(),
@@ -172,6 +175,14 @@ impl Workers {
 
     pub(crate) fn all_tokens_had_subject(&self) -> bool {
         self.all_tokens_had_subject.load(Ordering::Relaxed)
+    }
+
+    fn record_signer(&self, verified: &Verified) {
+        let mut signers = self.signers.lock();
+        // The job's verifier may have been replaced by one with further keys.
+        if let Some(current) = self.jwt() {
+            signers.record(verified, &current);
+        }
     }
 
     const fn slot(&self, kind: BackendKind) -> &BackendSlot {
@@ -385,6 +396,7 @@ impl Workers {
                     if !verified.has_subject {
                         self.all_tokens_had_subject.store(false, Ordering::Relaxed);
                     }
+                    self.record_signer(&verified);
                     job.set_voucher(verified.voucher);
                     Ok(verified.principal)
                 }

@@ -191,6 +191,7 @@ impl Configurator {
     pub fn consequences(&self, config: &BrokerConfig) -> Consequences {
         let policy = self.shared.policy.get();
         let authenticator = &self.shared.authenticator;
+        let now = self.shared.control.time_of_day();
         let mut consequences = Consequences::default();
         for (index, listener) in self.shared.listeners.open() {
             let old = listener.config();
@@ -232,6 +233,9 @@ impl Configurator {
                         && config.chain(new).names_by_certificate() =>
                 {
                     "names clients by certificate, which disconnects the anonymous ones with one"
+                }
+                Some(_) if authenticator.would_lose_key(index, &config.auth_jwt, now) => {
+                    "loses a JWT key, which disconnects the clients whose tokens it signed"
                 }
                 Some(_) if authenticator.would_demand_more(index, &config.auth_jwt) => {
                     "checks tokens differently, which disconnects the clients that it would \

@@ -3,6 +3,7 @@
 mod claims;
 mod key_set;
 mod keys;
+mod signers;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +23,7 @@ use quorate_model::access::{Grant, Method, Principal, Tenants};
 use quorate_model::ids::{TenantId, Timestamp};
 use quorate_outbound::TlsOptions;
 use serde_json::{Map, Value};
+pub(crate) use signers::Signers;
 
 use crate::acl;
 use crate::demands::{Demand, Demands, MetDemands, NameRule};
@@ -193,6 +195,21 @@ impl Jwt {
         if self.config.jwks_url == previous.config.jwks_url {
             self.fetched_keys = Arc::clone(&previous.fetched_keys);
         }
+    }
+
+    /// The verifier that would replace this one. `None` if `config` is the same, has no key, or fails
+    /// to load. Reads its files.
+    pub(crate) fn successor(&self, config: &JwtConfig) -> Option<Self> {
+        if *config == self.config {
+            return None;
+        }
+        let mut successor = Self::new(config).ok().flatten()?;
+        successor.inherit_key_set(self);
+        Some(successor)
+    }
+
+    fn has_key(&self, key: Fingerprint) -> bool {
+        self.configured_keys.fingerprints.contains(&key) || self.fetched_keys.lock().upholds(key)
     }
 
     pub(crate) fn keys(&self) -> JwtKeys {
