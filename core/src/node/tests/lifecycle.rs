@@ -3,11 +3,13 @@
 use std::assert_matches;
 
 use quorate_model::cluster::member::Roles;
+use quorate_model::cluster::token::TokenRole;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
+use quorate_transport::{CaFingerprint, JoinToken};
 
 use super::support::*;
-use crate::{JoinError, LeaveError, MembershipState, OperationError, Phase};
+use crate::{JoinError, JoinOptions, LeaveError, MembershipState, OperationError, Phase};
 
 /// The joiner has no record of its admission, and after its restart the seed is down, so its join
 /// stays pending.
@@ -82,6 +84,42 @@ async fn replicant_cannot_be_joined_manually() {
     let result = node.join(join_options(&seed, token)).await;
     assert_eq!(result, Err(JoinError::NotACore));
     assert_eq!(node.phase(), Phase::Idle);
+    stop_all([node, member]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_join_succeeds_only_for_the_same_cluster() {
+    let seed = TestMachine::new("seed");
+    let joiner = TestMachine::new("joiner");
+    joiner.use_shared_cookie();
+    let member = start_single_node(&seed).await;
+    let node = start_single_node(&joiner).await;
+    let token = create_core_token(&member).await;
+    let options = join_options(&seed, token);
+    node.join(options.clone()).await.unwrap();
+    wait_for_outcome(&node).await.unwrap();
+    let id = joiner.stored_membership().node;
+
+    let with_cookie = JoinOptions {
+        token: None,
+        may_wipe: true,
+        ..options.clone()
+    };
+    for repeated in [options, with_cookie.clone()] {
+        node.join(repeated).await.unwrap();
+        let message = wait_for_outcome(&node).await.unwrap();
+        assert_contains(message, "already a member of the cluster seed");
+    }
+    let foreign_token = JoinToken::generate(TokenRole::Core, CaFingerprint::new([0; 32]));
+    let elsewhere = JoinOptions {
+        core: String::from("127.0.0.1:1"),
+        ..with_cookie
+    };
+    for other in [join_options(&seed, foreign_token.unwrap()), elsewhere] {
+        assert_matches!(node.join(other).await, Err(JoinError::InCluster { .. }));
+    }
+    assert_eq!(node.phase(), Phase::Member);
+    assert_eq!(joiner.stored_membership().node, id);
     stop_all([node, member]).await;
 }
 
