@@ -16,11 +16,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_model::admin::Holder;
 use quorate_model::cluster::authority::SecretKey;
+use quorate_model::cluster::member::Member;
 use quorate_model::ids::{NodeId, ObjectId, TenantId};
 use quorate_model::object::Partition;
 use quorate_model::state::ClusterState;
 use quorate_transport::admission::{AdmissionError, AdmissionGrant, Applicant};
-use quorate_transport::{JoinToken, NodeKey};
+use quorate_transport::{CaFingerprint, JoinToken, NodeKey};
 use tokio::sync::Notify;
 
 use crate::lifecycle::active_member::ActiveMember;
@@ -37,6 +38,8 @@ use crate::membership::operation::{OperationStatus, OperationStep};
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long one attempt waits for this node to replay its own logs.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a repeated join waits for a quorum.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 /// Limits the core addresses given by the operator (the newest are kept) and, separately, those
 /// found by discovery.
 const MAX_SEED_ADDRESSES: usize = 16;
@@ -135,7 +138,12 @@ impl Joiner {
         if options.token.is_none() && self.context.settings.cookie.is_none() {
             return Err(AdmissionError::NoProof.into());
         }
-        self.check_can_abandon_cluster(options.may_wipe)?;
+        match self.check_can_abandon_cluster(options.may_wipe) {
+            Err(JoinError::InCluster { cluster, .. }) if self.names_own_cluster(&options) => {
+                return self.confirm_membership(&options, cluster).await;
+            }
+            result => result?,
+        }
         let key = NodeKey::generate().map_err(JoinError::node)?;
         let node = self.context.new_node_id();
         let pending = PendingJoin {
@@ -156,6 +164,63 @@ impl Joiner {
         self.operation.begin(OperationStep::RequestingAdmission);
         self.spawn(node);
         Ok(())
+    }
+
+    /// The cluster's own CA identifies it, so a token decides. A cookie or an external CA can be
+    /// shared by clusters, which leaves only the address.
+    fn names_own_cluster(&self, options: &JoinOptions) -> bool {
+        if let Some(token) = self.identifying_token(options) {
+            let Some(membership) = self.identity.membership() else {
+                return false;
+            };
+            let mut authorities = membership.credentials.authorities.iter();
+            return authorities.any(|(_, certificate)| {
+                CaFingerprint::from_certificate(&certificate[..].into()) == token.ca_fingerprint
+            });
+        }
+        let Some(active) = self.lifecycle.active_member() else {
+            return false;
+        };
+        let core = active.core();
+        core.read_local(|state| find_member_at(state, &options.core).is_some())
+    }
+
+    fn identifying_token<'a>(&self, options: &'a JoinOptions) -> Option<&'a JoinToken> {
+        let has_own_ca = self.context.settings.pki.is_none();
+        options.token.as_ref().filter(|_| has_own_ca)
+    }
+
+    /// Completes a join to the cluster that this node is in, without changing anything.
+    async fn confirm_membership(
+        &self,
+        options: &JoinOptions,
+        cluster: String,
+    ) -> Result<(), JoinError> {
+        let active = self.lifecycle.active_member().ok_or(JoinError::Busy)?;
+        let core = active.core();
+        // A node that is cut off does not know whether it has been removed.
+        let is_current = core
+            .read_with_timeout(CONFIRM_TIMEOUT, |_| ())
+            .await
+            .is_ok();
+        // The address of a member that is down may belong to another cluster by now.
+        let is_same_cluster = self.identifying_token(options).is_some()
+            || core.read_local(|state| {
+                find_member_at(state, &options.core).is_some_and(Member::is_up)
+            });
+        if !is_current || !is_same_cluster {
+            return Err(JoinError::Unconfirmed { cluster });
+        }
+        let is_staying = core.read_local(|state| {
+            let member = state.view().member(core.node());
+            member.is_some_and(|member| !member.retiring)
+        });
+        let message = format!("already a member of the cluster {cluster}");
+        if is_staying && self.operation.try_skip_join(message) {
+            Ok(())
+        } else {
+            Err(JoinError::Busy)
+        }
     }
 
     /// Cancels a pending join. Called when the operator tells a joining node to leave.
@@ -449,6 +514,11 @@ impl Joiner {
             }
         })
     }
+}
+
+fn find_member_at<'a>(state: &'a ClusterState, address: &str) -> Option<&'a Member> {
+    let mut members = state.view().members();
+    members.find(|member| member.addresses.iter().any(|own| own == address))
 }
 
 fn token_to_secret(token: &JoinToken) -> SecretKey {

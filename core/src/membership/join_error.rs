@@ -22,6 +22,11 @@ pub enum JoinError {
         cluster: String,
         other_members: usize,
     },
+    #[error(
+        "this node is already in cluster {cluster}, but cannot confirm that: it reaches no quorum, \
+         or the named core is down"
+    )]
+    Unconfirmed { cluster: String },
     #[error("this node has data of its own ({summary}), which joining would delete")]
     HasData { summary: String },
     #[error("this node has not loaded its own data yet, which joining would delete")]

@@ -144,6 +144,16 @@ impl OperationStatus {
         })
     }
 
+    /// Reports a join that has succeeded without requesting admission, unless an operation is
+    /// running. Returns whether it has.
+    pub(crate) fn try_skip_join(&self, message: String) -> bool {
+        let skipped = MembershipOperation {
+            outcome: Some(Ok(message)),
+            ..MembershipOperation::new(OperationStep::RequestingAdmission)
+        };
+        self.replace_unless(skipped, |current| current.outcome.is_none())
+    }
+
     /// Publishes join progress, unless a leave has started since.
     pub(crate) fn publish_join_progress(&self, next: MembershipOperation) {
         self.replace_unless(next, |current| !current.step.is_joining());

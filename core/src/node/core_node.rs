@@ -363,7 +363,7 @@ impl CoreNode {
     /// Starts joining a cluster after local checks; [`CoreNode::watch_operation`] reports progress.
     ///
     /// If a join is already pending, `options` is merged into it: another core to try, a new token,
-    /// or permission to wipe.
+    /// or permission to wipe. A join to the cluster that this node is in succeeds, and changes nothing.
     pub async fn join(&self, options: JoinOptions) -> Result<(), JoinError> {
         self.joiner.join_if(options, |_| true).await
     }

@@ -151,7 +151,9 @@ async fn audit_join(node: Arc<LocalNode>, caller: Caller) {
     let finished = operation.wait_for(|operation| {
         let operation = operation.as_ref();
         let join = operation.filter(|operation| operation.step.is_joining());
-        has_joined = join.is_some_and(|join| matches!(join.outcome, Some(Ok(_))));
+        // A repeated join, which changes nothing, succeeds at an earlier step.
+        let promotion = join.filter(|join| join.step == OperationStep::Promoting);
+        has_joined = promotion.is_some_and(|join| matches!(join.outcome, Some(Ok(_))));
         join.is_none_or(|join| join.outcome.is_some())
     });
     let is_finished = timeout(OPERATION_TIMEOUT, finished).await.is_ok();

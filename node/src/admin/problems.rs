@@ -41,7 +41,7 @@ const REACHABLE_HINT: &str =
 pub(crate) const LOST_DATA: &str = "this host has been in a cluster, and has lost its data; run \
     `quorate setup invite` for it on another core, or restore a backup";
 const STATUS_HINT: &str = "check which nodes are up: quorate cluster status";
-pub(crate) const LEAVE_HINT: &str = "leave that cluster first: quorate node leave";
+pub(crate) const LEAVE_HINT: &str = "only if it is to move to another cluster: quorate node leave";
 pub(crate) const WIPE_HINT: &str = "add --wipe to discard this node's data";
 pub(super) const UNKNOWN_CLIENT_HINT: &str =
     "run `quorate client list`, or `quorate session list` for offline clients";
@@ -63,6 +63,7 @@ pub(crate) fn from_join_error(error: &JoinError) -> Problem {
             problem(Code::TryAgain).with_hint("check progress: quorate cluster status")
         }
         JoinError::InCluster { .. } => problem(Code::NotAllowed).with_hint(LEAVE_HINT),
+        JoinError::Unconfirmed { .. } => problem(Code::TryAgain).with_hint(STATUS_HINT),
         JoinError::HasData { .. } => problem(Code::NotAllowed).with_hint(WIPE_HINT),
         JoinError::NotLoaded => problem(Code::TryAgain).with_hint(WIPE_HINT),
         JoinError::Admission(error) => from_admission_error(error),
