@@ -147,6 +147,8 @@ def test_restore_from_object_storage(cluster, s3):
 
 
 def check_failed_jobs_and_retention(operator, core, s3):
+    expired = "quorate-20200101T020000Z.qbak.age"
+    s3.rclone("touch", f"{REMOTE}/{expired}", "--timestamp", "2020-01-01T02:00:00")
     stored = s3.list(REMOTE)
     status = core.query("backup", "status")
     for fault in [
@@ -154,7 +156,7 @@ def check_failed_jobs_and_retention(operator, core, s3):
         {"QUORATE_NODE__DATA_DIR": "nowhere"},
         {"RCLONE_CONFIG_OFFSITE_SECRET_ACCESS_KEY": "wrong"},
     ]:
-        assert operator.run_job(BACKUP_KEEP="1ms", **fault).returncode != 0, fault
+        assert operator.run_job(**fault).returncode != 0, fault
         assert s3.list(REMOTE) == stored
         assert core.query("backup", "status") == status
 
@@ -166,9 +168,9 @@ def check_failed_jobs_and_retention(operator, core, s3):
     core.cli("config", "set", "cluster.max_backup_age", "26h")
 
     s3.rclone("rcat", f"{REMOTE}/notes", input="not a backup")
-    assert operator.run_job(BACKUP_KEEP="1ms").returncode == 0
-    notes, newest = s3.list(REMOTE)
-    assert notes == "notes" and newest not in stored
+    assert operator.run_job().returncode == 0
+    notes, previous, newest = s3.list(REMOTE)
+    assert notes == "notes" and stored == [expired, previous] and newest not in stored
 
 
 def check_bad_restores(core, directory):
@@ -196,7 +198,7 @@ def test_commands_of_the_cron_job(binary, s3):
         [core] = cluster.cores
         key = cluster.directory / "backup.key"
         values = f"backup.enabled=true,backup.remote={REMOTE},backup.adminUrl={core.url}"
-        values += f",backup.keep=1ms,backup.recipients={{{create_key(key, '-pq')}}}"
+        values += f",backup.keep=30d,backup.recipients={{{create_key(key, '-pq')}}}"
         template = ["helm", "template", ROOT / "deploy/helm/quorate", "--set", values]
         text = run([*template, "--show-only", "templates/backup.yaml"])
         text = text.replace("/spool", str(cluster.directory))
