@@ -143,7 +143,8 @@ backup:
   recipients: []
   # An rclone path for this cluster alone, such as offsite:backups/production. Required.
   remote: ""
-  # After each upload, backups older than this, such as 30d, are deleted. If empty, all are kept.
+  # After each upload, backups older than this are deleted, except the newest two. Hours, days or
+  # weeks, such as 36h, 30d or 8w. If empty, all are kept.
   keep: ""
   # Name of a Secret with the keys "api-key", which has the admin role, and "rclone.conf".
   existingSecret: quorate-backup

@@ -68,14 +68,35 @@ spec:
                 - /bin/sh
                 - -ec
                 - |
+                  # deploy/systemd/quorate-backup explains these steps.
+                  export LC_ALL=C
                   name=quorate-$(date -u +%Y%m%dT%H%M%SZ).qbak.age
+                  pattern='/quorate-????????T??????Z.qbak.age'
+                  size=$(stat -c %s /spool/backup)
                   rclone copyto /spool/backup "$BACKUP_REMOTE/$name"
-                  echo "uploaded $name"
-                  if [ -n "$BACKUP_KEEP" ]; then
-                    rclone delete "$BACKUP_REMOTE" --min-age "$BACKUP_KEEP" \
-                      --filter "- /$name" --filter '+ /quorate-*.qbak.age*' --filter '- **' ||
-                      echo "cannot delete old backups" >&2
+                  backups=$(rclone lsf "$BACKUP_REMOTE" --files-only --format ps --include "$pattern")
+                  if ! echo "$backups" | grep -qxF "$name;$size"; then
+                    echo "$BACKUP_REMOTE does not list $name with $size bytes; nothing was deleted" >&2
+                    exit 1
                   fi
+                  echo "uploaded $name"
+
+                  # Another upload would not cure a later failure, so the container succeeds.
+                  give_up() { echo "$1" >&2; exit 0; }
+                  [ -n "$BACKUP_KEEP" ] || exit 0
+                  echo "$BACKUP_KEEP" | grep -qxE '[1-9][0-9]{0,3}[hdw]' ||
+                    give_up "BACKUP_KEEP must be 1 to 9999 and h, d or w; nothing was deleted"
+                  previous=$(echo "$backups" | sort |
+                    awk -F';' -v name="$name" '$1 < name { last = $1 } END { print last }')
+                  expired=$(rclone lsf "$BACKUP_REMOTE" --files-only --min-age "$BACKUP_KEEP" \
+                    --include "$pattern" --include "$pattern.*partial*") ||
+                    give_up "cannot list old backups"
+                  echo "$expired" | sort | awk -v previous="$previous" 'NF && $0 < previous' |
+                    while read -r file; do
+                      rclone deletefile "$BACKUP_REMOTE/$file" </dev/null ||
+                        give_up "cannot delete $file"
+                      echo "deleted $file: older than $BACKUP_KEEP"
+                    done
               env:
                 - name: BACKUP_REMOTE
                   value: {{ required "backup.remote is required" .Values.backup.remote | quote }}
