@@ -262,6 +262,24 @@ mod tests {
     }
 
     #[test]
+    fn values_that_0_3_refuses_need_a_finalized_upgrade() {
+        for url in ["mqtt://a?max_inflight=1025", "kafka://a/t?sasl=OAuthBearer"] {
+            let spec = draft(url).unwrap();
+            assert!(check_version(&spec, 3).is_err(), "{url}");
+            assert_eq!(check_version(&spec, 4), Ok(()));
+        }
+        for url in ["mqtt://a?max_inflight=1024", "kafka://a/t?sasl=plain"] {
+            assert_eq!(check_version(&draft(url).unwrap(), 3), Ok(()));
+        }
+        for (concurrency, is_allowed) in [("256", true), ("257", false)] {
+            let mut spec = draft("https://a/hook").unwrap();
+            let options = &mut spec.connector_mut().unwrap().options;
+            options.set("concurrency", concurrency);
+            assert_eq!(check_version(&spec, 3).is_ok(), is_allowed);
+        }
+    }
+
+    #[test]
     fn sealed_spec_has_no_secret_and_can_be_submitted_again() {
         for url in [
             "postgres://u:hunter%32@a,[::1]:5433/db?table=t",

@@ -411,3 +411,28 @@ fn with_parameters(path: impl Into<String>, parameters: &[Parameter<'_>]) -> Str
     }
     path
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hint_for(status: StatusCode, code: Code) -> String {
+        let problem = Problem::new(code, "refused").with_hint("the node's hint");
+        let response = RawResponse {
+            status,
+            has_retry_after: false,
+            body: Bytes::from(serde_json::to_vec(&problem).unwrap()),
+        };
+        let client = AdminClient::unix("admin.sock");
+        client.parse_problem(&response).hint.unwrap()
+    }
+
+    #[test]
+    fn unknown_endpoint_points_to_the_release_of_the_node() {
+        for status in [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED] {
+            assert!(hint_for(status, Code::Usage).contains("release"));
+        }
+        let unknown_object = hint_for(StatusCode::NOT_FOUND, Code::NotFound);
+        assert_eq!(unknown_object, "the node's hint");
+    }
+}

@@ -216,6 +216,25 @@ def test_commands_of_the_cron_job(binary, s3):
         core.cli("backup", "verify", cluster.directory / name, "--identity", key)
 
 
+def test_restoring_on_two_cores_raises_an_alarm(cluster):
+    first, second, _ = cluster.cores
+    file = cluster.directory / "nightly.qbak"
+    cluster.start()
+    first.cli("backup", "create", file)
+    kill(cluster.nodes)
+    wipe(cluster)
+    for core in (first, second):
+        core.cli("backup", "restore", file)
+        cluster.start([core])
+
+    def has_alarm(core):
+        return "duplicate_cluster" in attempt(core.command("cluster", "alarms", "--json")).stdout
+
+    wait_until("both raise the alarm", lambda: has_alarm(first) and has_alarm(second), timeout=90)
+    second.stop()
+    wait_until("the alarm has ended", lambda: not has_alarm(first), timeout=90)
+
+
 def publish(node, topic, payloads):
     with mqtt.connect(node, "publisher") as publisher:
         for payload in payloads:

@@ -1,6 +1,7 @@
 """The guides to operations, on three cores and two replicants with a session's queued messages."""
 
 import signal
+import subprocess
 
 import pytest
 
@@ -46,11 +47,30 @@ def test_change_the_configuration(cluster):
         Operator(cluster).follow("guides/configure.md", *sections)
 
 
+def check_refusals_before_finalizing(core):
+    users = core.cluster.directory / "users.csv"
+    users.write_text(f"user_id,password_hash,salt\nold,{'ab' * 16},salt\n")
+    pbkdf2 = f"user import {users} --format emqx --algorithm pbkdf2 --iterations 100"
+    for command in [
+        f"{pbkdf2} --mac md5",
+        f"{pbkdf2} --mac sha224",
+        "sink create wide -t wide --to http://127.0.0.1:1/ --no-test --concurrency 1024",
+        "queue create jobs -t jobs --prefetch 4",
+    ]:
+        result = subprocess.run(core.command(*command.split()), capture_output=True, text=True)
+        assert result.returncode != 0 and "finalize" in result.stderr, result
+        assert "leader" not in result.stderr, result
+
+
 def test_upgrade(cluster, binary, old_binary):
     for node in cluster.nodes:
         node.binary = old_binary
     with serving(cluster):
-        Operator(cluster, [old_binary, binary]).follow("guides/upgrade.md")
+        operator = Operator(cluster, [old_binary, binary])
+        for example in operator.read("guides/upgrade.md"):
+            if example.command.startswith("quorate cluster upgrade finalize"):
+                check_refusals_before_finalizing(cluster.cores[0])
+            operator.run(example)
 
     # The previous release can no longer read a core's data, nor take part as a replicant.
     core = cluster.cores[-1]
