@@ -84,6 +84,11 @@ pub fn check_version(draft: &ObjectSpec, cluster_version: u16) -> Result<(), Inv
     let mut texts = connector.options.iter().map(|(_, value)| value);
     let has_tenant = |text: &str| text.contains("${tenant}");
     let uses_tenant = has_tenant(&connector.url) || texts.any(has_tenant);
+    let exceeds = |name: &str, limit: usize| {
+        let value = connector.options.get(name).unwrap_or_default();
+        value.parse::<usize>().is_ok_and(|number| number > limit)
+    };
+    let sasl = connector.options.get("sasl").unwrap_or_default();
     let feature = if rule.as_ref().is_some_and(Rule::needs_version_4) {
         "this rule"
     } else if uses_tenant && rule.is_none_or(|rule| !rule.has_column(TENANT_FIELD)) {
@@ -96,6 +101,12 @@ pub fn check_version(draft: &ObjectSpec, cluster_version: u16) -> Result<(), Inv
         "`sparkplug_seq`"
     } else if connector.options.get(ALLOW_V1_CERTIFICATES.name).is_some() {
         "`allow_v1_certificates`"
+    } else if connector.url.starts_with("http") && exceeds("concurrency", 256) {
+        "`concurrency` above 256"
+    } else if exceeds("max_inflight", 1_024) {
+        "`max_inflight` above 1024"
+    } else if sasl.eq_ignore_ascii_case("oauthbearer") {
+        "`oauthbearer`"
     } else {
         return Ok(());
     };

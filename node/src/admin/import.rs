@@ -31,7 +31,7 @@ use ring::digest::{Context, SHA256};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::access::{blocking, current_policy, local_policy, try_again};
+use super::access::{blocking, current_policy, local_policy, require_finalized, try_again};
 use super::caller::Caller;
 use super::discard;
 use super::file_status::Occasion;
@@ -166,6 +166,10 @@ impl<'a> Draft<'a> {
         target: String,
     ) -> Result<Revision, Problem> {
         check_size(caller, edits.len())?;
+        if edits.iter().any(has_version_4_hash) {
+            let what = "hashes of PBKDF2 with MD5 or SHA-224 cannot be imported";
+            require_finalized(self.node, what).await?;
+        }
         self.stage(edits).await.map_err(|mut problem| {
             problem.error.insert_str(0, "nothing was imported: ");
             problem
@@ -203,6 +207,13 @@ impl Drop for Draft<'_> {
             runtime
                 .spawn(async move { propose(&cluster, AccessCommand::AbortImport { id }).await });
         }
+    }
+}
+
+fn has_version_4_hash(edit: &Edit) -> bool {
+    match edit {
+        Edit::AddUser { password: hash, .. } => password::needs_version_4(hash),
+        _ => false,
     }
 }
 

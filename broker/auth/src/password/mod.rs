@@ -104,6 +104,12 @@ pub(crate) fn encode_pbkdf2(mac: &str, iterations: u32, salt: &str, key: &[u8]) 
     format!("$pbkdf2${mac}${iterations}${salt}${key}")
 }
 
+/// Whether release 0.3 lacks the hash's algorithm.
+pub fn needs_version_4(hash: &PasswordHash) -> bool {
+    let text = hash.reveal();
+    text.starts_with("$pbkdf2$md5$") || text.starts_with("$pbkdf2$sha224$")
+}
+
 /// Whether `password` matches. An invalid hash matches nothing. This can block for seconds.
 pub fn verify(hash: &PasswordHash, password: &[u8]) -> bool {
     check(password).is_ok() && Hash::parse(hash.reveal()).is_ok_and(|hash| hash.verify(password))
