@@ -119,6 +119,20 @@ impl Discovery {
         }
     }
 
+    /// The discovered addresses whose latest probe found a member of another cluster than `own`.
+    pub(crate) fn foreign_cores(&self, bootstrap: &BootstrapStatus, own: ClusterId) -> Vec<String> {
+        // The probes are not repeated while discovery is disabled, but it then has no addresses.
+        let discovered = self.search.status().addresses.unwrap_or_default();
+        let mut foreign = Vec::new();
+        for (address, outcome) in &bootstrap.probes {
+            let cluster = outcome.as_ref().ok().and_then(|response| response.cluster);
+            if cluster.is_some_and(|cluster| cluster != own) && discovered.contains(address) {
+                foreign.push(address.clone());
+            }
+        }
+        foreign
+    }
+
     /// Returns the `discovery` health check. It always passes for a node that has joined.
     pub(crate) fn health_check(&self, is_joined: bool) -> HealthCheck {
         let status = self.search.status();

@@ -9,6 +9,7 @@ use quorate_model::cluster::clock::millis_between;
 use quorate_wiring::ClusterHandle;
 
 use super::alarm::alarm;
+use crate::admin::local_node::LocalNode;
 use crate::terminal::escape_backquotes;
 
 pub(super) const STREAM_SCANNED: &str = "stream_scanned";
@@ -127,6 +128,25 @@ pub(super) fn latency(cluster: &ClusterHandle) -> Option<Alarm> {
          least 1.5 times the round trip on all nodes.",
     );
     Some(raised.involving(EntityKind::Node, name))
+}
+
+pub(super) fn duplicate_cluster(node: &LocalNode) -> Option<Alarm> {
+    let ClusterHandle::Core(core) = &node.cluster else {
+        return None;
+    };
+    let discovery = node.discovery.as_ref()?;
+    let own = node.view(|view| view.cluster().map(|cluster| cluster.id));
+    let own = own.ok().flatten()?;
+    let foreign = discovery.foreign_cores(&core.bootstrap_status(), own);
+    let address = foreign.first()?;
+    Some(alarm(
+        "duplicate_cluster",
+        Critical,
+        format!("The core at {address} belongs to a second cluster with the same name"),
+        "The two share no messages or sessions. Choose one to keep. Stop the cores of the other, \
+         move their data directories aside, and start them again. Restore a backup on one core \
+         only.",
+    ))
 }
 
 pub(super) fn connections(broker: &BrokerAdmin) -> Vec<Alarm> {
