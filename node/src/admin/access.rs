@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use quorate_admin::api::{AccessSource, Code, Problem, Secret};
 use quorate_auth::password;
+use quorate_broker::Unavailable;
+use quorate_core::ProposeError;
 use quorate_model::access::command::{AccessCommand, Edit};
 use quorate_model::access::{ManagedBy, PasswordHash, Policy};
 use quorate_model::cluster::member::Member;
@@ -17,6 +19,7 @@ use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
 use quorate_model::tenant::is_qualified;
 use quorate_model::text::TextError;
+use quorate_model::version::NEWEST;
 use quorate_wiring::OUTAGE_VALIDITY;
 
 use super::caller::Caller;
@@ -65,6 +68,15 @@ pub(super) fn check_plain(text: &str) -> Result<(), Problem> {
 
 pub(super) fn try_again(error: impl ToString) -> Problem {
     Problem::new(Code::TryAgain, error.to_string()).with_hint(LEADER_HINT)
+}
+
+/// `Unavailable` has only the text of its cause, so that is identified by comparing messages.
+pub(super) fn from_failed_proposal(error: Unavailable) -> Problem {
+    let not_finalized = ProposeError::NotFinalized { required: NEWEST };
+    if error.reason == not_finalized.to_string() {
+        return Problem::new(Code::NotAllowed, error.reason);
+    }
+    try_again(error)
 }
 
 /// Commits `edit` with its audit entry, and waits until it holds on every serving node. Also

@@ -31,7 +31,9 @@ use ring::digest::{Context, SHA256};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::access::{blocking, current_policy, local_policy, require_finalized, try_again};
+use super::access::{
+    blocking, current_policy, from_failed_proposal, local_policy, require_finalized, try_again,
+};
 use super::caller::Caller;
 use super::discard;
 use super::file_status::Occasion;
@@ -225,7 +227,8 @@ async fn propose(
     let commands = vec![Command::Access(Box::new(command))];
     let outcome = timeout(STEP_TIMEOUT, cluster.propose(commands)).await;
     let outcome = outcome.map_err(|_| try_again("the cluster did not respond in time"))?;
-    match outcome.map_err(try_again)?.replies.into_iter().next() {
+    let committed = outcome.map_err(from_failed_proposal)?;
+    match committed.replies.into_iter().next() {
         Some(Reply::Rejected(rejection)) => Ok(Some(rejection)),
         _ => Ok(None),
     }

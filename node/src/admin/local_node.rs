@@ -28,7 +28,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 use utoipa_axum::router::OpenApiRouter;
 
-use super::access::{confirm, try_again};
+use super::access::{confirm, from_failed_proposal, try_again};
 use super::caller::Caller;
 use super::file_status::FileStatus;
 use super::members::{Members, NodeAction, Query};
@@ -374,7 +374,7 @@ impl LocalNode {
         let outcome = timeout(PROPOSE_TIMEOUT, self.cluster.propose(commands)).await;
         outcome
             .map_err(|_| try_again("request timed out; it may still take effect"))?
-            .map_err(try_again)
+            .map_err(from_failed_proposal)
     }
 
     /// Commits a change to keys or operators, and waits until every node with a lease has applied

@@ -44,6 +44,9 @@ const COPY_TIMEOUT: Duration = Duration::from_hours(12);
 /// The longest pause in a download.
 const STALL_TIMEOUT: Duration = Duration::from_secs(150);
 const JSON: &str = "application/json";
+const OTHER_RELEASE_HINT: &str = "the node may run another release than this command, which \
+    `quorate cluster upgrade status` shows; restart it if its package was upgraded, or ask an \
+    upgraded node";
 
 /// Receives the body of a download, part by part.
 pub(crate) type Sink<'a> = &'a mut (dyn FnMut(&[u8]) -> Result<(), Problem> + Send);
@@ -327,18 +330,28 @@ impl AdminClient {
 
     /// Falls back to the HTTP status if the body is something else, such as a proxy's error page.
     fn parse_problem(&self, response: &RawResponse) -> Problem {
-        serde_json::from_slice(&response.body).unwrap_or_else(|_| {
-            if response.status == StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE {
-                return Problem::usage("the request's URL is too long")
-                    .with_hint("select a very long topic with a wildcard filter instead");
+        if let Ok(problem) = serde_json::from_slice::<Problem>(&response.body) {
+            // An unknown object has `Code::NotFound`.
+            let is_unknown_endpoint = problem.code == Code::Usage
+                && matches!(
+                    response.status,
+                    StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED
+                );
+            if is_unknown_endpoint {
+                return problem.with_hint(OTHER_RELEASE_HINT);
             }
-            let code = Code::from_status(response.status, response.has_retry_after);
-            Problem::new(
-                code,
-                format!("{} returned {}", self.target, response.status),
-            )
-            .with_hint("check that this is a node's admin address")
-        })
+            return problem;
+        }
+        if response.status == StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE {
+            return Problem::usage("the request's URL is too long")
+                .with_hint("select a very long topic with a wildcard filter instead");
+        }
+        let code = Code::from_status(response.status, response.has_retry_after);
+        Problem::new(
+            code,
+            format!("{} returned {}", self.target, response.status),
+        )
+        .with_hint("check that this is a node's admin address")
     }
 
     fn invalid_response(&self, reason: impl ToString) -> ClientError {
