@@ -210,6 +210,19 @@ fn acl_file_warns_that_a_denied_will_refuses_its_client() {
 }
 
 #[test]
+fn empty_password_file_warns_if_any_user_name_is_admitted() {
+    for (lines, is_expected) in [
+        ("listener 1;allow_anonymous true;password_file empty", true),
+        ("listener 1;allow_anonymous true;password_file users", false),
+        ("listener 1;password_file empty", false),
+    ] {
+        let warnings = import(lines).warnings;
+        let has_warning = warnings.iter().any(|text| text.contains("has no users"));
+        assert_eq!(has_warning, is_expected, "{lines}");
+    }
+}
+
+#[test]
 fn empty_acl_file_denies_everything() {
     let rules = rules_of(&import("acl_file empty"));
     assert_eq!(rules[0].permission, Permission::Deny);

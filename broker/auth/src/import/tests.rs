@@ -225,6 +225,15 @@ fn emqx_cleartext_needs_no_algorithm_and_is_redacted() {
 }
 
 #[test]
+fn emqx_csv_keeps_spaces_only_within_quotes() {
+    let text = "user_id, password\r\na,\" p\"\"w \"\r\n  \r\nb , pw \r\n";
+    let users = emqx_users(text, None).unwrap();
+    assert!(accepts(&users[0], " p\"w "));
+    assert!(accepts(&users[1], "pw"));
+    assert_eq!(users[1].name.as_str(), "b");
+}
+
+#[test]
 fn incomplete_emqx_hashing_names_the_flag() {
     for (result, flag) in [
         (EmqxHashing::new("md4", None, None, None), "--algorithm"),
@@ -346,6 +355,14 @@ fn emqx_alternatives_and_options_are_expanded() {
         "Deny All AéA \"\\% client=é",
     ];
     assert_rules(emqx_rules(text), &expected);
+}
+
+#[test]
+fn emqx_retain_all_is_no_condition() {
+    let text = r#"{allow, all, {publish, [{qos, 0}, {retain, all}]}, ["a"]}."#;
+    assert_rules(emqx_rules(text), &["Allow Publish a qos=[0]"]);
+    let twice = "{deny, all, {publish, [{retain, all}, {retain, true}]}, all}.";
+    assert_error(emqx_rules(twice), 1, "{retain,");
 }
 
 #[test]

@@ -239,6 +239,32 @@ fn invalid_file_fails_the_start_of_a_core_only() {
 }
 
 #[test]
+fn core_restarts_with_files_that_have_become_invalid() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("access.toml");
+    let declarations = dir.path().join("declarations.toml");
+    publish(&path, &[user("alice", "secret")]);
+    fs::write(&declarations, "[[queue]]\nname = 'a'\ntopics = ['a']").unwrap();
+    let mut settings = settings(&path);
+    settings.push(format!("cluster.declarations={}", declarations.display()));
+    let mut node = Node::start_serving(dir.path(), "core1", settings);
+
+    node.terminate();
+    publish(&path, &[user("bob", "secret"), "[[rule".to_owned()]);
+    fs::remove_file(&declarations).unwrap();
+    node.start();
+    wait_for_listener(node.mqtt_address());
+    assert!(can_log_in(node.mqtt_address(), "alice", "secret"));
+    assert!(!can_log_in(node.mqtt_address(), "bob", "secret"));
+    assert_eq!(cli_json(&node, "queue list")["total"], 1);
+    wait_for_value("both alarms", true, || {
+        let alarms = node.cli("cluster alarms --json").stdout;
+        let parts = ["file_refused", "access.toml", "declarations.toml"];
+        parts.iter().all(|part| alarms.contains(part))
+    });
+}
+
+#[test]
 fn rule_that_never_matches_fails_the_check_and_raises_an_alarm() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("access.toml");

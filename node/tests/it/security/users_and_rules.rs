@@ -304,6 +304,20 @@ fn import_with_a_rule_that_could_never_match_is_refused() {
 }
 
 #[test]
+fn import_warns_if_an_existing_rule_overrides_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "core1", Vec::new());
+    let import = |options: &str, text: &str| {
+        let command = format!("acl import --format=emqx {options}");
+        cli_with_input(&node, &words(&command), text).stderr
+    };
+    let denial = r#"{deny, all, publish, ["y"]}. {allow, all}."#;
+    assert!(!import("-", "{allow, all}.").contains("never matches"));
+    assert_contains(&import("-", denial), "never matches");
+    assert!(!import("--replace --yes -", denial).contains("never matches"));
+}
+
+#[test]
 fn occupied_client_id_is_freed_by_user_and_protected_by_a_pattern() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start_serving(dir.path(), "core1", Vec::new());

@@ -1,6 +1,8 @@
 """Static checks of the Kubernetes manifests, the Helm chart and the systemd unit."""
 
 import base64
+import json
+import re
 import tomllib
 
 import pytest
@@ -199,6 +201,13 @@ def test_values(workdir):
         ('settings={"log": {"level": "debug"}}', "/settings/log"),
         ('podLabels={"app.kubernetes.io/name": "other"}', "/podLabels"),
         ("drain.rate=0", "/drain/rate"),
+        ('auth.rules=[{"username": "bob"}]', "'username' not allowed"),
+        ('auth.rules=[{"user": 1001}]', "/auth/rules/0/user"),
+        ('auth.rules=[{"action": "pubsub"}]', "/auth/rules/0/action"),
+        ('auth.users=[{"name": "a", "superuser": null}]', "/auth/users/0/superuser"),
+        ('auth.users=[{"name": "a", "password_hash": {}}]', "/auth/users/0/password_hash"),
+        ('declarations.sinks=[{"name": "a", "topic": ["a"]}]', "'topic' not allowed"),
+        ('declarations.queues=[{"name": "a", "max_bytes": "10Gi"}]', "/queues/0/max_bytes"),
         ('tls.certificate={"dnsNames": ["a"]}', "issuerRef"),
         ('tls={"existingSecret": "a", "certificate": {"issuerRef": {}}}', "one or the other"),
         ("listeners.quic.enabled=true", "need tls.existingSecret or tls.certificate"),
@@ -219,6 +228,31 @@ def test_invalid_value_is_rejected(setting, error):
 def render(values, *options):
     command = ["helm", "template", "mqtt", CHART, "--values", "-", *options]
     return parse_objects(run(*command, input=yaml.safe_dump(values)))
+
+
+def test_schema_has_every_setting_of_an_object():
+    reference = (DEPLOY.parent / "docs/reference/api.md").read_text()
+    table = reference.split("\n### ObjectSettings\n")[1].split("\n#")[0]
+    settings = set(re.findall(r"^\| `(\w+)`", table, re.MULTILINE))
+    schema = json.loads((CHART / "values.schema.json").read_text())
+    aliases = {"from", "to"}
+    assert schema["definitions"]["declared"]["items"]["properties"].keys() == settings | aliases
+
+
+@pytest.mark.parametrize(("longest", "has_backup"), [(47, False), (45, True)])
+def test_release_name_must_fit_into_the_names_of_pods(longest, has_backup):
+    backup = {"enabled": has_backup, "remote": "offsite:bucket", "recipients": ["age1key"]}
+    options = [CHART, "--set-json", f"backup={json.dumps(backup)}"]
+    run("helm", "template", "n" * longest, *options)
+    rejected = try_run("helm", "template", "n" * (longest + 1), *options)
+    assert f"at most {longest} characters" in rejected.stderr
+
+
+@pytest.mark.parametrize("count", [None, 0, 6])
+def test_replicant_count_can_be_left_to_an_autoscaler(count):
+    spec = render({"replicants": {"count": count}})["Deployment", "mqtt-replicant"]["spec"]
+    assert ("replicas" in spec) == (count is not None)
+    assert spec.get("replicas") == count
 
 
 def test_combined_pod_drains_and_waits_for_the_other_cores():
