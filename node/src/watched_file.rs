@@ -62,15 +62,20 @@ pub(crate) trait WatchedFile: Sized + Send + 'static {
     ) -> impl Future<Output = Result<(), Problem>> + Send;
 }
 
-/// Validates the file, and returns its content if this node is to read one.
-pub(crate) fn check<F: WatchedFile>(config: &Config) -> Result<Option<F>, Problem> {
-    match configured_path::<F>(config) {
-        Some(path) => parse::<F>(path, &read::<F>(path)?).map(Some),
-        None => Ok(None),
+/// Refuses to start a core whose first file is invalid. One that has applied a file before starts
+/// with any, and [`watch`] raises the alarm: all cores get the same mistake, and would otherwise
+/// exit one after the other as they restart.
+pub(crate) fn check<F: WatchedFile>(config: &Config) -> Result<(), Problem> {
+    let Some(path) = configured_path::<F>(config) else {
+        return Ok(());
+    };
+    if Record::of::<F>(config).fingerprint().is_some() {
+        return Ok(());
     }
+    parse::<F>(path, &read::<F>(path)?).map(drop)
 }
 
-/// Like [`check`], but also refuses an empty file, with which a core starts but applies nothing.
+/// Refuses an invalid or empty file, and returns its content if this node is to read one.
 pub(crate) fn check_strictly<F: WatchedFile>(config: &Config) -> Result<Option<F>, Problem> {
     match configured_path::<F>(config) {
         Some(path) => parse_nonempty::<F>(path, &read::<F>(path)?).map(Some),
@@ -100,7 +105,7 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
     // The content is compared, because a modification time can survive a swap of symbolic links.
     // The cluster is too, because a core that joins another one starts with that cluster's state.
     let mut handled = None;
-    let record = Record(node.config.node.data_dir.join(F::RECORD));
+    let record = Record::of::<F>(&node.config);
     let mut applied_before_start = record.fingerprint();
     let mut retry_delay = MIN_RETRY_DELAY;
     let mut last_cluster = None;
@@ -134,7 +139,7 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
             continue;
         }
         let fingerprint = fingerprint(cluster, seen.1.as_deref().unwrap_or_default());
-        if applied_before_start.as_ref() == Some(&fingerprint) {
+        if seen.1.is_ok() && applied_before_start.as_ref() == Some(&fingerprint) {
             tracing::info!("{} has not changed since this core applied it", F::NAME);
             set_examined::<F>(&node, cluster);
             applied_before_start = None;
@@ -236,7 +241,7 @@ pub(crate) async fn record_absence<F: WatchedFile>(node: Arc<LocalNode>) {
     if !node.config.node.roles.is_core() || F::path(&node.config).is_some() {
         return;
     }
-    let record = Record(node.config.node.data_dir.join(F::RECORD));
+    let record = Record::of::<F>(&node.config);
     let mut recorded = None;
     loop {
         let cluster = wait_for_cluster(&node).await;
@@ -251,6 +256,10 @@ pub(crate) async fn record_absence<F: WatchedFile>(node: Arc<LocalNode>) {
 struct Record(PathBuf);
 
 impl Record {
+    fn of<F: WatchedFile>(config: &Config) -> Self {
+        Self(config.node.data_dir.join(F::RECORD))
+    }
+
     fn fingerprint(&self) -> Option<Vec<u8>> {
         fs::read(&self.0).ok()
     }
