@@ -187,6 +187,8 @@ cores:
 
 # Replicants serve MQTT clients.
 replicants:
+  # Set it to null to leave the number to an autoscaler or to `kubectl scale`. Kubernetes then
+  # starts from one pod, also in an existing release, unless one of those has already set it.
   count: 3
   resources:
     requests: { cpu: 250m, memory: 256Mi }

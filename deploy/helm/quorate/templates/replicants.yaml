@@ -23,7 +23,9 @@ metadata:
   name: {{ .Release.Name }}-replicant
   {{- include "quorate.metadata" (dict "root" $ "component" "replicant") | nindent 2 }}
 spec:
+  {{- if not (kindIs "invalid" .Values.replicants.count) }}
   replicas: {{ .Values.replicants.count }}
+  {{- end }}
   strategy:
     rollingUpdate: { maxSurge: 25%, maxUnavailable: 0 }
   selector:

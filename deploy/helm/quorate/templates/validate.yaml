@@ -5,6 +5,12 @@
 {{- fail "--reuse-values omits the defaults that are new in this chart; use --reset-then-reuse-values" }}
 {{- end }}
 
+{{- /* The names of a StatefulSet (RELEASE-core) and a CronJob (RELEASE-backup) end at 52 characters. */}}
+{{- $maxNameLength := ternary 45 47 (not (empty $values.backup.enabled)) }}
+{{- if gt (len .Release.Name) $maxNameLength }}
+{{- fail (printf "the release name can have at most %d characters, or Kubernetes cannot create its pods" $maxNameLength) }}
+{{- end }}
+
 {{- if and .Release.IsInstall (gt (int $values.cores.bootstrapExpect) (int $values.cores.count)) }}
 {{- fail "cores.bootstrapExpect must not exceed cores.count, or the cluster can never form" }}
 {{- end }}
