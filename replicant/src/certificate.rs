@@ -40,6 +40,7 @@ impl CertificateRenewal<'_> {
     /// Returns only if the identity cannot be saved.
     pub(crate) async fn run(&self) -> Result<(), DiskError> {
         let mut failed_checks = 0;
+        let mut has_logged_refusal = false;
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let response = self.request_renewal().await;
@@ -48,6 +49,7 @@ impl CertificateRenewal<'_> {
                     tracing::info!("contact with the cores restored");
                 }
                 failed_checks = 0;
+                has_logged_refusal = false;
             } else {
                 failed_checks += 1;
             }
@@ -62,7 +64,16 @@ impl CertificateRenewal<'_> {
             // `None` means that the request failed or that no renewal is needed.
             match response.flatten() {
                 Some(issued) => self.install_issued(issued)?,
-                None if failed_checks >= MAX_FAILED_CHECKS => self.readmit(failed_checks).await?,
+                None if failed_checks >= MAX_FAILED_CHECKS => {
+                    self.readmit(failed_checks).await?;
+                    if !has_logged_refusal
+                        && let Some(error) = self.joiner.last_error()
+                        && !error.is_transient()
+                    {
+                        has_logged_refusal = true;
+                        tracing::warn!(%error, "failed to rejoin the cluster; retrying");
+                    }
+                }
                 None => {}
             }
         }

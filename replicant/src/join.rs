@@ -51,7 +51,7 @@ pub enum JoinError {
 
 impl JoinError {
     /// Whether the error can resolve without operator action, as when nodes start at the same time.
-    fn is_transient(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Admission(error) => error.is_transient(),
             Self::NoCore => true,
