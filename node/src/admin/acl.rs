@@ -14,8 +14,8 @@ use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_auth::import::{emqx_rules, mosquitto_rules};
 use quorate_model::access::command::{AccessRejection, Edit};
 use quorate_model::access::{
-    Client, Coverage, Decision, ManagedBy, Method, Policy, Principal, Reason, RuleError, RuleId,
-    RuleQuery, StoredRule,
+    Client, Coverage, Decision, ManagedBy, Method, Policy, Principal, Reason, Rule, RuleError,
+    RuleId, RuleQuery, StoredRule,
 };
 use quorate_model::ids::{TenantId, Timestamp};
 use quorate_model::object::{Catalog, ObjectFilter, ObjectKind, stored_filter};
@@ -40,6 +40,8 @@ use super::users::{check_not_login, parse_name};
 
 /// Stands in for an omitted client ID. No real one contains NUL, and no topic does.
 const UNNAMED_CLIENT: &str = "\0";
+/// How many rules of an import are compared with the existing ones. Each can meet 30,000 of them.
+const MAX_SHADOW_CHECKS: usize = 100;
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -347,7 +349,7 @@ async fn import_rules(
     let (draft, policy) = Draft::begin(&node, ManagedBy::Api).await?;
     let first_rule = !policy.settings_of(tenant).denies_by_default;
     let before = policy.clone();
-    let (edits, removed) = blocking(move || {
+    let (edits, removed, shadowed_by) = blocking(move || {
         if !tenant.is_default() {
             // Replacing spares the rules for a group.
             let stored = policy.rules_of(tenant).map(|stored| &stored.rule);
@@ -361,11 +363,12 @@ async fn import_rules(
             Vec::new()
         };
         let removed = edits.len() as u64;
+        let shadowed_by = reversing_rule(&policy, tenant, &rules, options.replace);
         // A file without rules denies everything in the broker that it comes from.
         edits.push(Edit::deny_by_default(tenant));
         let rules = rules.into_iter();
         edits.extend(rules.map(|rule| Edit::add_rule(tenant, rule, 0)));
-        Ok((edits, removed))
+        Ok((edits, removed, shadowed_by))
     })
     .await?;
     let format = options.format.as_str();
@@ -377,9 +380,29 @@ async fn import_rules(
         imported,
         removed,
         first_rule,
+        shadowed_by,
         unconfirmed: confirm(&node, revision).await?,
         held_back: held_back::since(&node, &before, Authors::All(tenant)).await?,
     }))
+}
+
+/// Finds a rule that outlasts the import of `rules`, and decides the opposite in place of one.
+fn reversing_rule(
+    policy: &Policy,
+    tenant: TenantId,
+    rules: &[Rule],
+    replaces: bool,
+) -> Option<RuleInfo> {
+    let is_denial = |rule: &&Rule| rule.permission == quorate_model::access::Permission::Deny;
+    let denials = rules.iter().filter(is_denial);
+    let grants = rules.iter().filter(|rule| !is_denial(rule));
+    let mut checked = denials.chain(grants).take(MAX_SHADOW_CHECKS);
+    checked.find_map(|rule| {
+        let earlier = policy.rule(policy.shadowing_rule(tenant, rule, 0)?)?;
+        let is_kept = !replaces || earlier.source == ManagedBy::File;
+        let is_opposite = earlier.rule.permission != rule.permission;
+        (is_kept && is_opposite).then(|| rule_info(earlier))
+    })
 }
 
 /// Check whether a client may publish or subscribe, and find the rule that decides.

@@ -292,6 +292,13 @@ pub(super) async fn run(
                 0 => output.line(&imported)?,
                 removed => output.line(&format!("{imported}, replacing {removed}"))?,
             }
+            if let Some(earlier) = &result.shadowed_by {
+                let earlier = describe(earlier);
+                output.warning(&format!(
+                    "an imported rule never matches, because it comes after {earlier}"
+                ));
+                output.hint("remove that rule, or import all rules at once with --replace");
+            }
             note_first_rule(result.first_rule, output);
             note_held_back(result.held_back, output);
             note_unconfirmed(&result.unconfirmed, output);

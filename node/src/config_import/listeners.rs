@@ -238,6 +238,15 @@ impl Listener {
         };
         let acl_file = section.take("acl_file");
         access.adopt(password_file.as_ref(), acl_file.as_ref(), host)?;
+        if let Some(line) = &password_file
+            && allows_anonymous
+            && access.users.as_ref().is_some_and(Vec::is_empty)
+        {
+            warnings.add(
+                line,
+                "it has no users, so any user name is admitted as anonymous until you add one",
+            );
+        }
         if let Some(line) = &acl_file {
             warnings.add(
                 line,

@@ -12,7 +12,7 @@ const EXPECTED_RULE: &str =
 const EXPECTED_WHO: &str = "unsupported condition; expected `all` or a tuple that starts with \
     `username`, `clientid`, `ipaddr`, `ipaddrs`, `'and'` or `'or'`";
 const EXPECTED_OPTION: &str = "expected `{qos, 0 | 1 | 2}`, `{qos, [...]}` or one \
-    `{retain, true | false}` after the action";
+    `{retain, true | false | all}` after the action";
 const SECURITY_PROFILE: &str = "`security_profile` has no equivalent; if the rule applied to your \
     EMQX nodes, replace the condition with `all`, and otherwise delete the rule";
 const REPEATED_CONDITION: &str =
@@ -69,6 +69,7 @@ fn set_action(rule: &mut Rule, term: &Term) -> Result<(), &'static str> {
         _ => return Err("the action must be `publish`, `subscribe` or `all` (formerly `pubsub`)"),
     };
     let mut levels = Vec::new();
+    let mut has_retain = false;
     for option in options {
         match option.as_tagged() {
             Some(("qos", value)) if !value.items().is_empty() => {
@@ -79,9 +80,14 @@ fn set_action(rule: &mut Rule, term: &Term) -> Result<(), &'static str> {
                     levels.push(qos_level(*level).ok_or(EXPECTED_OPTION)?);
                 }
             }
-            Some(("retain", value)) if rule.retain.is_none() => {
-                let flag = value.as_atom().and_then(|flag| flag.parse::<bool>().ok());
-                rule.retain = Some(flag.ok_or(EXPECTED_OPTION)?);
+            Some(("retain", value)) if !has_retain => {
+                has_retain = true;
+                rule.retain = match value.as_atom() {
+                    Some("true") => Some(true),
+                    Some("false") => Some(false),
+                    Some("all") => None,
+                    _ => return Err(EXPECTED_OPTION),
+                };
             }
             _ => return Err(EXPECTED_OPTION),
         }

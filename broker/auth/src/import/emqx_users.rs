@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::Read;
 
-use csv::{Position, ReaderBuilder, StringRecord, Trim};
+use csv::{Position, ReaderBuilder, StringRecord};
 use data_encoding::HEXLOWER_PERMISSIVE;
 use quorate_conf::SaltPosition;
 use serde_json::Value;
@@ -195,12 +195,12 @@ fn read_csv(
     let mut reader = ReaderBuilder::new()
         .has_headers(false)
         .flexible(true)
-        .trim(Trim::All)
         .from_reader(text.as_bytes().take(0));
     let mut header: Option<StringRecord> = None;
     let mut row = StringRecord::new();
     loop {
         reader.get_mut().set_limit(MAX_CSV_RECORD_BYTES);
+        let start = reader.position().byte() as usize;
         let read = reader.read_record(&mut row);
         if reader.get_ref().limit() == 0 {
             let message = "the line is too long, or a quote is not closed";
@@ -209,12 +209,17 @@ fn read_csv(
         if !read.map_err(|error| fail(error.position(), "invalid CSV".to_owned()))? {
             return Ok(());
         }
-        if row.iter().all(str::is_empty) {
+        if row.as_slice().trim().is_empty() {
             continue;
         }
+        let end = reader.position().byte() as usize;
+        let line = text.get(start..end).unwrap_or_default();
         let result = match &header {
-            Some(header) => csv_record(header, &row).and_then(&mut add),
-            None => check_header(header.insert(row.clone())),
+            Some(header) => csv_record(header, &row, line).and_then(&mut add),
+            None => {
+                row.trim();
+                check_header(header.insert(row.clone()))
+            }
         };
         result.map_err(|message| fail(row.position(), message))?;
     }
@@ -224,7 +229,7 @@ fn check_header(header: &StringRecord) -> Result<(), String> {
     let names: BTreeSet<&str> = header.iter().collect();
     let is_valid = names.len() == header.len()
         && names.contains("user_id")
-        && csv_record(header, header).is_ok();
+        && csv_record(header, header, "").is_ok();
     if is_valid {
         Ok(())
     } else {
@@ -232,7 +237,12 @@ fn check_header(header: &StringRecord) -> Result<(), String> {
     }
 }
 
-fn csv_record<'a>(header: &StringRecord, row: &'a StringRecord) -> Result<Record<'a>, String> {
+/// Trims the fields that are not quoted in `line`, the source text of `row`.
+fn csv_record<'a>(
+    header: &StringRecord,
+    row: &'a StringRecord,
+    line: &str,
+) -> Result<Record<'a>, String> {
     // An unclosed quote would otherwise turn the following users into one password.
     if row.as_slice().contains('\n') {
         return Err("a field spans several lines; close its quote".to_owned());
@@ -246,9 +256,17 @@ fn csv_record<'a>(header: &StringRecord, row: &'a StringRecord) -> Result<Record
     }
     let mut record = Record::default();
     for (field, value) in header.iter().zip(row.iter()) {
-        record.set(field, value)?;
+        let trimmed = value.trim();
+        let keeps_spaces = trimmed != value && is_quoted(value, line);
+        record.set(field, if keeps_spaces { value } else { trimmed })?;
     }
     Ok(record)
+}
+
+/// The CSV reader does not report which fields had quotes.
+fn is_quoted(value: &str, line: &str) -> bool {
+    let escaped = value.replace('"', "\"\"");
+    line.contains(&format!("\"{escaped}\""))
 }
 
 /// Decodes one element at a time, so that an error has the line of its user.

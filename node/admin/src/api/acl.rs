@@ -327,6 +327,8 @@ pub struct RulesImported {
     pub removed: u64,
     /// Whether the cluster has had no rules before, so that the import made the default deny.
     pub first_rule: bool,
+    /// An existing rule that reverses an imported one. Only 100 are checked, denials first.
+    pub shadowed_by: Option<RuleInfo>,
     /// Nodes that are suspended or down, and get the change when they return.
     pub unconfirmed: Vec<String>,
     /// The delayed messages that the change holds back; absent if there are none.
