@@ -327,6 +327,19 @@ async fn request_on_a_new_connection_is_not_repeated() {
 }
 
 #[tokio::test]
+async fn http2_response_is_explained() {
+    const SETTINGS_FRAME: &str = "\0\0\0\x04\0\0\0\0\0";
+    let peer = Peer::bind().await;
+    let client = direct_client(&peer.url());
+    let script = async {
+        let mut stream = peer.accept().await;
+        answer(&mut stream, SETTINGS_FRAME).await;
+    };
+    let (result, ()) = tokio::join!(get(&client, "/"), script);
+    assert_matches!(result, Err(HttpError::Exchange { reason, .. }) if reason.contains("HTTP/2"));
+}
+
+#[tokio::test]
 async fn long_response_fails_and_closes_its_connection() {
     let peer = Peer::bind().await;
     let client = direct_client(&peer.url());

@@ -537,6 +537,25 @@ mod tests {
     }
 
     #[test]
+    fn redirect_names_its_location_without_the_query() {
+        let spec = ConnectorSpec {
+            url: String::from("http://server.test/hook"),
+            ..ConnectorSpec::default()
+        };
+        let settings = Settings::new(&spec, &Options::default(), &[], Context::offline()).unwrap();
+        let sink = HttpSink::new(&settings).unwrap();
+        let response = Response::builder()
+            .status(StatusCode::PERMANENT_REDIRECT)
+            .header(header::LOCATION, "https://server.test/hook?token=secret")
+            .body(Bytes::new())
+            .unwrap();
+        assert_eq!(
+            sink.interpret(&response).unwrap_err().reason,
+            "HTTP 308 Permanent Redirect to https://server.test/hook (not followed)"
+        );
+    }
+
+    #[test]
     fn retry_after_is_seconds_or_a_date_on_the_servers_clock() {
         for (value, seconds) in [
             ("7", Some(7)),

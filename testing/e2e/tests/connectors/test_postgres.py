@@ -105,6 +105,42 @@ def test_rejected_rows_become_dead_letters(rig, postgres):
     rig.assert_dead_letters(sink, *by_sqlstate)
 
 
+def test_domain_is_filled_like_its_base_type(rig, postgres):
+    # A column's name, its domain's base type, the JSON value, and how PostgreSQL prints it.
+    cases = [
+        ("raw", "bytea", "ab", "\\x6162"),
+        ("seconds", "timestamptz", 1_700_000_000, "2023-11-14 22:13:20+00"),
+        ("document", "jsonb", "on", '"on"'),
+        ("tags", "text[]", ["a", "b"], "{a,b}"),
+        ("nested", f"{rig.name}_raw", "ab", "\\x6162"),
+        ("items", f"{rig.name}_nested[]", ["ab"], '{"\\\\x6162"}'),
+    ]
+    names, bases, values, printed = zip(*cases)
+    for name, base in zip(names, bases):
+        postgres.query(f"CREATE DOMAIN {rig.name}_{name} AS {base}")
+    columns = ", ".join(f"{name} {rig.name}_{name}" for name in names)
+    fields = ", ".join(f"payload.{name} AS {name}" for name in names)
+    sink = table_sink(rig, postgres, columns, fields)
+    rig.deliver(sink, dict(zip(names, values)))
+    rig.assert_dead_letters(sink)
+    assert read_rows(rig, postgres) == [list(printed)]
+
+
+def test_value_that_does_not_fit_a_domain_becomes_a_dead_letter(rig, postgres):
+    code = f"{rig.name}_code"
+    postgres.query(
+        f"CREATE DOMAIN {code} AS varchar(3); "
+        f"CREATE DOMAIN {code}_checked AS {code} CHECK (VALUE <> 'bad')"
+    )
+    columns = f"a {code}, b {code}_checked, c {code}_checked[]"
+    sink = table_sink(rig, postgres, columns, "payload.a AS a, payload.b AS b, payload.c AS c")
+    too_long = [{"a": "long"}, {"b": "long"}, {"c": ["long"]}]
+    forbidden = [{"b": "bad"}, {"c": ["bad"]}]
+    rig.deliver(sink, *too_long, *forbidden, {"a": "x", "b": "y", "c": ["z"]})
+    assert read_rows(rig, postgres) == [["x", "y", "{z}"]]
+    rig.assert_dead_letters(sink, *["22001"] * 3, *["23514"] * 2)
+
+
 def test_syntax_error_in_a_value_becomes_a_dead_letter(rig, postgres):
     sink = table_sink(rig, postgres, "v tsvector", "payload AS v")
     rig.deliver(sink, "'unclosed", "fine")
@@ -204,6 +240,15 @@ def test_messages_wait_for_a_mandatory_column_that_is_not_filled(
 
 def test_mandatory_column_that_is_not_filled_is_refused(rig, postgres):
     postgres.query(f"CREATE TABLE {rig.name} (id text, payload text, site text NOT NULL)")
+    rig.assert_refused("`site`", postgres.url, table=rig.name)
+
+
+def test_column_of_a_nested_not_null_domain_is_mandatory(rig, postgres):
+    postgres.query(
+        f"CREATE DOMAIN {rig.name}_inner AS text NOT NULL; "
+        f"CREATE DOMAIN {rig.name}_outer AS {rig.name}_inner; "
+        f"CREATE TABLE {rig.name} (id text, payload text, site {rig.name}_outer)"
+    )
     rig.assert_refused("`site`", postgres.url, table=rig.name)
 
 
