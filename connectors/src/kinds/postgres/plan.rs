@@ -77,7 +77,18 @@ const METRICS: Layout = Layout {
 /// where an assignment rejects it. No column counts as mandatory if a rewrite rule or a `BEFORE
 /// INSERT` row trigger (`tgtype` 7), also of a partition, could fill it. TimescaleDB's fills none.
 /// `tgtype` 20 stands for `INSERT` or `UPDATE`.
-pub(super) const DESCRIBE: &str = "SELECT json_build_object(
+///
+/// A domain has its base type's length, so a column is described by that base type, and the
+/// assignment checks the domain. `layers` unwraps each column's domains and arrays. An array of a
+/// domain over an array has no such equivalent and keeps its type, whose input function rejects
+/// long values.
+pub(super) const DESCRIBE: &str = "WITH RECURSIVE layers (number, layer, arrays) AS (
+    SELECT attnum, atttypid, 0 FROM pg_attribute WHERE attrelid = to_regclass($1) AND attnum > 0
+    UNION ALL SELECT number, wrapped.oid, arrays + (wrapper.typtype <> 'd')::int
+    FROM layers JOIN pg_type wrapper ON wrapper.oid = layer JOIN pg_type wrapped
+    ON wrapped.oid = CASE wrapper.typtype WHEN 'd' THEN wrapper.typbasetype ELSE wrapper.typelem END
+    WHERE wrapper.typtype = 'd' OR wrapped.typarray = wrapper.oid)
+SELECT json_build_object(
     'table', (SELECT string_agg(quote_ident(part), '.') FROM unnest(parse_ident($1)) part),
     'exists', to_regclass($1) IS NOT NULL,
     'has_row_security', row_security_active(to_regclass($1)::oid) IS TRUE,
@@ -94,13 +105,18 @@ pub(super) const DESCRIBE: &str = "SELECT json_build_object(
         OR 1 < (SELECT count(*) FROM pg_index
             WHERE indrelid = member AND (indisunique OR indisexclusion))),
     'columns', ARRAY(
-        SELECT json_build_array(attname, quote_ident(attname), format_type(atttypid, -1))
+        SELECT json_build_array(attname, quote_ident(attname), format_type(coalesce((
+            SELECT CASE arrays WHEN 0 THEN layer WHEN 1 THEN typarray END
+            FROM layers JOIN pg_type ON pg_type.oid = layer WHERE number = attnum AND typtype <> 'd'
+            ORDER BY arrays DESC LIMIT 1), atttypid), -1))
         FROM pg_attribute WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped
         AND attgenerated = '' ORDER BY attnum),
     'mandatory_columns', ARRAY(
         SELECT attname FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
         JOIN pg_class ON pg_class.oid = attrelid
-        WHERE attrelid = to_regclass($1) AND attnum > 0 AND (attnotnull OR typnotnull)
+        WHERE attrelid = to_regclass($1) AND attnum > 0 AND (attnotnull OR attnum IN (
+            SELECT number FROM layers JOIN pg_type ON pg_type.oid = layer
+            WHERE arrays = 0 AND typnotnull))
         AND NOT atthasdef AND attidentity = '' AND typdefault IS NULL
         AND relkind IN ('r', 'p') AND NOT relhasrules AND NOT EXISTS (
             WITH RECURSIVE tree (member) AS (SELECT to_regclass($1)::oid
@@ -130,7 +146,7 @@ pub(super) struct Description {
     has_row_security: bool,
     has_plpgsql: bool,
     observes_order: bool,
-    /// The name, the quoted name and the type.
+    /// The name, the quoted name and the type without domains.
     columns: Vec<(String, String, String)>,
     /// Every row that omits one of these is rejected.
     mandatory_columns: Vec<String>,
