@@ -148,7 +148,7 @@ impl Encoding {
             Self::Field(refused) => write_field(plain, refused, out)?,
             Self::PathSegment => write_path_segment(plain, out)?,
             Self::QueryValue => percent_encode(plain, is_unreserved, out),
-            Self::WholeHeader => percent_encode(plain, is_header_text, out),
+            Self::WholeHeader => write_header(plain, out),
             Self::HeaderPart => {
                 let keeps = |byte| is_header_text(byte) && !b" ,;=&\"\\".contains(&byte);
                 percent_encode(plain, keeps, out);
@@ -219,6 +219,15 @@ fn write_field(bytes: &[u8], refused: &[u8], out: &mut Vec<u8>) -> EvalResult<()
     }
     out.extend_from_slice(bytes);
     Ok(())
+}
+
+/// HTTP strips the spaces around a header's value, which would make different values equal.
+fn write_header(bytes: &[u8], out: &mut Vec<u8>) {
+    let (leading, rest) = bytes.split_at(bytes.len() - bytes.trim_ascii_start().len());
+    let (inner, trailing) = rest.split_at(rest.trim_ascii_end().len());
+    percent_encode(leading, |_| false, out);
+    percent_encode(inner, is_header_text, out);
+    percent_encode(trailing, |_| false, out);
 }
 
 /// Servers resolve `..` even if it is percent-encoded, and some decode `%2F` before they do.
