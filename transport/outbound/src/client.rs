@@ -259,7 +259,10 @@ impl Pool {
 
     fn exchange_error(&self, error: &hyper::Error) -> HttpError {
         let server = self.connector.to_string();
-        let reason = flatten(error).to_string();
+        let mut reason = flatten(error).to_string();
+        if error.is_parse() {
+            reason.push_str("; the server must respond in HTTP/1.1, as HTTP/2 is not supported");
+        }
         if is_tls_alert(error) {
             return HttpError::Blocked { server, reason };
         }

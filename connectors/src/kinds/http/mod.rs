@@ -439,6 +439,11 @@ impl HttpSink {
             return Ok(());
         }
         let mut reason = format!("HTTP {status}");
+        if status.is_redirection()
+            && let Some(location) = location(response.headers())
+        {
+            reason = format!("{reason} to {location} (not followed)");
+        }
         if !response.body().is_empty() {
             reason = format!(
                 "{reason}: {}",
@@ -491,6 +496,12 @@ fn sign(key: &hmac::Key, id: &str, timestamp: u64, body: &[u8]) -> String {
     context.update(format!("{id}.{timestamp}.").as_bytes());
     context.update(body);
     format!("v1,{}", BASE64.encode(context.sign().as_ref()))
+}
+
+/// Omits the query, in which a redirect may repeat the sink's secret one.
+fn location(headers: &HeaderMap) -> Option<&str> {
+    let url = headers.get(header::LOCATION)?.to_str().ok()?;
+    url.split('?').next()
 }
 
 /// A date is compared with the server's own clock, if the response has that.
