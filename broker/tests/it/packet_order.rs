@@ -9,7 +9,7 @@ use std::net::Shutdown;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::sync::atomic::Ordering;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quinn::TransportConfig;
 use quorate_conf::Listener;
@@ -379,6 +379,33 @@ fn flood_and_reset(broker: &TestBroker, last_packets: &[Packet<'_>]) {
     client.send_bytes(&input);
     // Wait for a PINGRESP and leave it unread, so that closing the socket resets the connection.
     client.socket.as_ref().unwrap().peek(&mut [0]).unwrap();
+}
+
+#[test]
+fn rate_limited_input_outlasts_a_reset_if_no_will_is_due() {
+    let broker = rate_limited_broker();
+    let mut responder = connect_responder(&broker);
+    let mut client = open_client(broker.broker().addresses()[1], Version::V5);
+    client.connect(&requester_connect(false));
+    // These take 3.5 s to read. The PINGRESPs make the broker notice the reset.
+    let count = 45;
+    let publish = Packet::Publish(message("request", QoS::AtMostOnce, b"x"));
+    let mut input = encode_all(Version::V5, &[Packet::PingReq, publish]).repeat(count);
+    let disconnect = Packet::Disconnect(Disconnect::new(ReasonCode::Success));
+    input.extend(encode_all(Version::V5, &[disconnect]));
+    let start = Instant::now();
+    client.send_bytes(&input);
+    client.socket.as_ref().unwrap().peek(&mut [0]).unwrap();
+    drop(client);
+
+    for _ in 0..count {
+        responder.expect_message("request", b"x");
+    }
+    let elapsed = start.elapsed();
+    assert!(elapsed >= Duration::from_secs(3), "{elapsed:?}");
+    let clients = &broker.broker().metrics().clients;
+    wait_until(|| clients.load(Ordering::Relaxed) == 1);
+    responder.expect_nothing_pending();
 }
 
 #[test]

@@ -17,7 +17,7 @@ use quorate_mqtt::version::Version;
 use socket2::SockRef;
 
 use crate::support::{
-    Client, TestBroker, WEBSOCKET_PATH, WebSocket, connect, encode_packet, message,
+    Client, TestBroker, WEBSOCKET_PATH, WebSocket, connect, encode_packet, message, wait_until,
     websocket_broker,
 };
 
@@ -156,6 +156,24 @@ fn invalid_frames_get_the_matching_close_code() {
             Some((Opcode::Binary, vec![0xd0, 0]))
         );
         after_connect.expect_close(code);
+    }
+}
+
+#[test]
+fn invalid_frame_after_login_is_recorded_as_the_disconnect_reason() {
+    let text: &[u8] = &[0x81, 0x81, 0, 0, 0, 0, b'x'];
+    let too_big: &[u8] = &[0x82, 0xff, 0, 0, 0, 0, 0, 0x20, 0, 0, 0, 0, 0, 0];
+    let close: &[u8] = &[0x88, 0x80, 0, 0, 0, 0];
+    let broker = websocket_broker();
+    let metrics = broker.broker().metrics();
+    for (frame, reason) in [
+        (text, "protocol_error"),
+        (too_big, "packet_too_large"),
+        (close, "tcp_closed"),
+    ] {
+        let mut web_socket = open_connected(&broker);
+        web_socket.stream.write_all(frame).unwrap();
+        wait_until(|| metrics.disconnects_by_reason().contains(&(reason, 1)));
     }
 }
 
