@@ -1145,7 +1145,16 @@ impl Reactor {
                     self.drain_packet_queue(key);
                 }
             }
-            Timer::FailedSocket(key) if self.connections.is_hung_up(key) => {}
+            Timer::FailedSocket(key) | Timer::OverdueWill(key)
+                if self.connections.is_hung_up(key) => {}
+            Timer::OverdueWill(key) => {
+                self.look_for_disconnect(key);
+                if let Some(session) = self.connections.session(key)
+                    && self.sessions[session].session.will().is_some()
+                {
+                    self.lifecycle_handler().abort(key);
+                }
+            }
             Timer::FailedSocket(key) => {
                 self.look_for_disconnect(key);
                 self.lifecycle_handler().abort(key);

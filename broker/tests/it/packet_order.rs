@@ -17,6 +17,7 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Disconnect, Packet, Publish, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
+use quorate_test_support::wait::poll_until;
 
 use crate::support::{
     Client, Connector, EVERY_QOS, QuicClient, TestBroker, TestCa, encode_all, last_will, message,
@@ -415,7 +416,15 @@ fn disconnect_in_the_dropped_input_of_a_reset_connection_cancels_the_will() {
     let disconnect = Packet::Disconnect(Disconnect::new(ReasonCode::Success));
     flood_and_reset(&broker, &[disconnect]);
     let clients = &broker.broker().metrics().clients;
-    wait_until(|| clients.load(Ordering::Relaxed) == 1);
+    // The input is read for 20 s, which is all that `wait_until` allows.
+    let timeout = Duration::from_secs(40);
+    let interval = Duration::from_millis(50);
+    poll_until("the connection ends", timeout, interval, || {
+        match clients.load(Ordering::Relaxed) {
+            1 => Ok(()),
+            count => Err(format!("{count} clients are connected")),
+        }
+    });
     let _client = broker.connect(&requester_connect(false));
     responder.expect_nothing_pending();
 }

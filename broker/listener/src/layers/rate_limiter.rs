@@ -1,5 +1,5 @@
 //! Per-connection limits on incoming bytes and PUBLISH packets per second. Excess input is left in
-//! the socket, so the client is slowed by flow control and nothing is dropped.
+//! the socket, so the client is slowed by flow control.
 //!
 //! Each limit is a token bucket that holds one second's allowance. The byte limit applies before a
 //! read (`read_budget`, then `charge_bytes`). The message limit applies to the bytes that were read

@@ -73,10 +73,10 @@ const SMALL_REMAINDER_BYTES: usize = READ_BUFFER_BYTES / 4;
 const LINGER_MS: u64 = 2_000;
 /// The longest time that `hold_close` keeps a socket open. Covers an election.
 const MAX_CLOSE_HOLD_MS: u64 = 2_000;
-/// How long a rate limit may delay the remaining input of a failed socket.
-const FAILED_SOCKET_GRACE_MS: u64 = 2_000;
-/// How long a packet queue, or input that backpressure delays, may outlive its client. Longer than
-/// a SUBACK takes.
+/// How long a rate limit may delay the will of a client whose socket has failed.
+const MAX_WILL_HOLDUP_MS: u64 = 2_000;
+/// How long a packet queue, or input that backpressure or a rate limit delays, may outlive its
+/// client. Longer than a SUBACK takes.
 const CLOSE_TIMEOUT_MS: u64 = 20_000;
 
 pub(crate) struct Connections {
@@ -639,12 +639,10 @@ impl Connections {
             let config = &listener.common;
             let has_rate_limit =
                 config.max_bytes_rate.is_some() || config.max_messages_rate.is_some();
-            let timeout_ms = if has_rate_limit {
-                FAILED_SOCKET_GRACE_MS
-            } else {
-                CLOSE_TIMEOUT_MS
-            };
-            turn.set_timer_in(timeout_ms, Timer::FailedSocket(key));
+            if has_rate_limit {
+                turn.set_timer_in(MAX_WILL_HOLDUP_MS, Timer::OverdueWill(key));
+            }
+            turn.set_timer_in(CLOSE_TIMEOUT_MS, Timer::FailedSocket(key));
         }
     }
 

@@ -35,6 +35,9 @@ pub(crate) enum Timer {
     QueuedChanges(ConnectionKey),
     /// Aborts a connection whose socket has failed, if its remaining input is still being read.
     FailedSocket(ConnectionKey),
+    /// Aborts such a connection earlier on a listener with a rate limit, if it has a will that the
+    /// remaining input does not cancel.
+    OverdueWill(ConnectionKey),
     /// Resumes accepting on a listener that exceeded its connection rate. Holds its index.
     Listener(u16),
     /// Retries registering this node's clients and subscribed filters, where the cluster has not

@@ -1,5 +1,5 @@
-//! Tests of per-listener rate and connection limits. Traffic above a rate limit is delayed, never
-//! dropped.
+//! Tests of per-listener rate and connection limits. Traffic above a rate limit is delayed while
+//! its connection lasts.
 
 use std::net::SocketAddr;
 use std::num::{NonZeroU16, NonZeroU32};
