@@ -138,6 +138,8 @@ const fn cause_of(entry: &SessionEntry) -> DisconnectCause {
         (Some(ReasonCode::TopicFilterInvalid), Some(DisconnectCause::ObjectChanged)) => {
             DisconnectCause::ObjectChanged
         }
+        // A WebSocket error has no reason code.
+        (None, Some(recorded)) => recorded,
         (reason, _) => cause(reason),
     }
 }

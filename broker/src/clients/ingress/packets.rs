@@ -6,9 +6,12 @@
 //! fenced: another node may then own the session, and this one may lack routes. Once there are
 //! users or rules, every PUBLISH waits, because the node may have missed a revocation.
 
+use quorate_listener::websocket::frame::FrameError;
+use quorate_listener::{LayerCloseReason, Layers};
 use quorate_model::ids::ObjectId;
 use quorate_model::ids::TenantId;
 use quorate_model::retained::QoS;
+use quorate_model::session::event::DisconnectCause;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::reserved::DELAYED_PREFIX;
 use quorate_mqtt::codec::frame::{self, Frame, Split};
@@ -31,7 +34,7 @@ use crate::state::session::{SessionEntry, Sessions};
 use crate::state::tenant_traffic::RateHold;
 use crate::state::turn::{Effect, Timer, Turn};
 use crate::telemetry::health::Pressure;
-use crate::telemetry::incidents::{Occurrence, RequestFailure};
+use crate::telemetry::incidents::{IncidentKind, Occurrence, RequestFailure};
 use crate::util::ids::{ConnectionKey, ReactorNumber, SessionHandle, SessionKey};
 
 /// Packet size limit before a client is connected, which bounds the memory it can occupy. MQTT
@@ -694,12 +697,40 @@ impl PacketHandler<'_> {
         if self.connections.keep_remainder(key, received, consumed) {
             evicted = self.evict_over_budget();
         }
-        if self.connections.check_layers(key, self.turn)
-            && !self.sessions.defer_close(key, self.connections, self.turn)
-        {
-            self.turn.emit(Effect::Close(key));
+        if self.connections.check_layers(key, self.turn) {
+            self.record_frame_error(key);
+            if !self.sessions.defer_close(key, self.connections, self.turn) {
+                self.turn.emit(Effect::Close(key));
+            }
         }
         evicted
+    }
+
+    /// Makes a WebSocket error the cause of a client's disconnect. The session is not told, because
+    /// the close frame reports the error instead of a DISCONNECT.
+    fn record_frame_error(&mut self, key: ConnectionKey) {
+        let Some(session) = self.connections.session(key) else {
+            return;
+        };
+        let layers = self.connections.get(key).and_then(Connection::layers);
+        let Some(reason @ LayerCloseReason::Frame(error)) = layers.and_then(Layers::close_reason)
+        else {
+            return;
+        };
+        let entry = &mut self.sessions[session];
+        if entry.disconnect_cause.is_some() || entry.session.close_reason().is_some() {
+            return;
+        }
+        let cause = if matches!(error, FrameError::MessageTooBig { .. }) {
+            DisconnectCause::PacketTooLarge
+        } else {
+            DisconnectCause::ProtocolError
+        };
+        entry.disconnect_cause = Some(cause);
+        let kind = IncidentKind::Disconnect(cause);
+        let detail = reason.to_string();
+        self.sessions
+            .record_incident(session, kind, Occurrence::once("", &detail));
     }
 
     /// Enforces the budgets for partial packets. Returns the sessions to disconnect.

@@ -103,8 +103,8 @@ pub(crate) struct SessionEntry {
     /// How long the client's messages may linger.
     pub(crate) pace: Pace,
     pub(crate) traffic: ClientTraffic,
-    /// Why the latest connection ended. `None` while it lasts, unless it is being closed with a
-    /// reason code that would mislead.
+    /// Why the latest connection ended. `None` while it lasts, unless it is being closed with no
+    /// reason code, or one that would mislead.
     pub(crate) disconnect_cause: Option<DisconnectCause>,
     pub(crate) access: SessionAccess,
     /// The re-authentication exchange in progress, if any.
