@@ -84,3 +84,22 @@ tests:
         eval_time: 6m
         exp_samples:
           - { labels: '{alertname="QuorateConnectorFailing", job="east"}', value: 1 }
+
+  - name: objects of the same name alert apart, and the remedy names the tenant
+    interval: 1m
+    input_series:
+      - { series: 'quorate_connector_failing{job="east", kind="sink", name="s"}', values: 1x6 }
+      - series: quorate_connector_failing{job="east", kind="sink", name="s", tenant="acme"}
+        values: 1x6
+    alert_rule_test:
+      - alertname: QuorateConnectorFailing
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: east, kind: sink, name: s, severity: warning }
+            exp_annotations:
+              summary: The sink s of east keeps failing.
+              description: Run `quorate sink show s` for the last error.
+          - exp_labels: { job: east, kind: sink, name: s, severity: warning, tenant: acme }
+            exp_annotations:
+              summary: The sink s of tenant acme in east keeps failing.
+              description: Run `quorate sink show s --tenant acme` for the last error.

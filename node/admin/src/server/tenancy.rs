@@ -132,6 +132,13 @@ mod tests {
         let tenancy = Tenancy::new(&json!({"paths": {
             "/users/{name}": {"get": scoped, "delete": {}},
             "/users/all": {"get": {}},
+            "/users": {
+                "delete": {"parameters": [
+                    {"name": "name", "in": "query"},
+                    {"name": "tenant", "in": "query"},
+                ]},
+                "post": scoped,
+            },
             "/tenants/{tenant}": {"get": {"parameters": [{"name": "tenant", "in": "path"}]}},
         }}));
         let (method, uri) = line.split_once(' ').unwrap();
@@ -165,6 +172,27 @@ mod tests {
             "GET /users/a?tenant=default",
         ] {
             assert_eq!(select(Some("a-b"), line), Err(Code::NotAllowed), "{line}");
+        }
+    }
+
+    #[test]
+    fn change_with_an_unknown_parameter_is_refused() {
+        for line in [
+            "POST /users?Tenant=b",
+            "POST /users?%74enant=b",
+            "POST /users?name=a",
+            "DELETE /users?name=a&tenant_id=b",
+            "DELETE /users/a?dry_run",
+        ] {
+            assert_eq!(select(None, line), Err(Code::Usage), "{line}");
+        }
+        for line in [
+            "POST /users?",
+            "DELETE /users?name=a=b&tenant=b&",
+            "DELETE /users/a?force=true&tenant=default",
+            "GET /users/a?cache=1",
+        ] {
+            assert!(select(None, line).is_ok(), "{line}");
         }
     }
 

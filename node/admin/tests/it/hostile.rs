@@ -2,6 +2,7 @@
 //! requests from browsers.
 
 use quorate_admin::api::{Code, Problem};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::common::{TestServer, http};
@@ -44,6 +45,33 @@ async fn oversized_body_is_rejected() {
     let chunked = http::parse(&http::send_raw(&server, request.as_bytes()).await);
     assert_eq!(chunked.status, 413, "{chunked:?}");
     assert!(server.node.calls().is_empty());
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn response_before_the_body_keeps_the_connection() {
+    let mut server = TestServer::start().await;
+    for (key, path, status) in [
+        ("wrong", "node/join", 401),
+        ("viewer", "node/join", 403),
+        ("admin", "unknown", 404),
+        // This handler ignores its body.
+        ("admin", "node/leave", 200),
+    ] {
+        let head = format!(
+            "POST /api/v1/{path} HTTP/1.1\r\nAuthorization: Bearer {key}\r\n\
+             Content-Type: application/json\r\nContent-Length: 2\r\n\r\n"
+        );
+        let mut stream = TcpStream::connect(server.address).await.unwrap();
+        stream.write_all(head.as_bytes()).await.unwrap();
+        stream.peek(&mut [0]).await.unwrap();
+        let rest = b"{}GET /livez HTTP/1.1\r\nConnection: close\r\n\r\n";
+        stream.write_all(rest).await.unwrap();
+        let mut responses = String::new();
+        stream.read_to_string(&mut responses).await.unwrap();
+        assert_eq!(http::parse(&responses).status, status, "{responses}");
+        assert!(responses.ends_with("ok\n"), "{responses}");
+    }
     server.stop().await;
 }
 

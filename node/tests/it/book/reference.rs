@@ -266,6 +266,11 @@ fn write_endpoint(page: &mut String, endpoint: &Value) {
         write_row("request body".to_owned(), body);
     }
     for (status, response) in object_entries(&endpoint["responses"]) {
+        let is_described = response["description"].is_string();
+        assert!(
+            is_described,
+            "OpenAPI requires a description of response {status}: {summary}"
+        );
         write_row(format!("response {status}"), response);
     }
 }
