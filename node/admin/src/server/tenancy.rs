@@ -2,6 +2,11 @@
 //!
 //! An operation is *scoped* if the OpenAPI document lists [`TenantParam`] for it. Any other
 //! concerns the whole cluster, so a new operation is closed to tenants until it is declared.
+//!
+//! A change may have only the query parameters that the document lists. Otherwise a misspelt
+//! `tenant` would redirect it to the default tenant.
+
+use std::collections::BTreeMap;
 
 use axum::http::request::Parts;
 use axum::http::{Method, Uri};
@@ -12,7 +17,10 @@ use crate::api::{Code, Identity, Problem, TenantParam};
 
 pub(super) const PARAMETER: &str = "tenant";
 
-/// Knows which operations are scoped.
+/// Every operation accepts these, because clients add them without regard to the operation.
+const COMMON_PARAMETERS: [&str; 2] = [PARAMETER, "force"];
+
+/// Knows the query parameters of each operation, and so which operations are scoped.
 #[derive(Debug)]
 pub(super) struct Tenancy {
     /// All routes, because one that is not scoped can take precedence over one that is.
@@ -23,17 +31,20 @@ pub(super) struct Tenancy {
 struct Route {
     /// `None` for a path parameter.
     segments: Vec<Option<String>>,
-    scoped_methods: Vec<String>,
+    /// The names of the query parameters, by method in upper case.
+    parameters: BTreeMap<String, Vec<String>>,
 }
 
 impl Route {
     fn new(template: &str, operations: &Value) -> Self {
         let literal = |segment: &str| (!segment.starts_with('{')).then(|| segment.to_owned());
-        let operations = operations.as_object().into_iter().flatten();
-        let scoped = operations.filter(|(_, operation)| lists_parameter(operation));
+        let mut parameters = BTreeMap::new();
+        for (method, operation) in operations.as_object().into_iter().flatten() {
+            parameters.insert(method.to_uppercase(), query_parameters(operation));
+        }
         Self {
             segments: template.split('/').map(literal).collect(),
-            scoped_methods: scoped.map(|(method, _)| method.to_uppercase()).collect(),
+            parameters,
         }
     }
 
@@ -49,9 +60,16 @@ impl Route {
     }
 }
 
+fn query_parameters(operation: &Value) -> Vec<String> {
+    let parameters = operation["parameters"].as_array().into_iter().flatten();
+    let in_query = parameters.filter(|parameter| parameter["in"] == "query");
+    let names = in_query.filter_map(|parameter| parameter["name"].as_str());
+    names.map(str::to_owned).collect()
+}
+
 pub(super) fn lists_parameter(operation: &Value) -> bool {
-    let mut parameters = operation["parameters"].as_array().into_iter().flatten();
-    parameters.any(|parameter| parameter["name"] == PARAMETER && parameter["in"] == "query")
+    let names = query_parameters(operation);
+    names.iter().any(|name| name == PARAMETER)
 }
 
 impl Tenancy {
@@ -63,7 +81,8 @@ impl Tenancy {
         }
     }
 
-    fn is_scoped(&self, head: &Parts) -> bool {
+    /// The query parameters of the request's operation, or `None` if there is no such operation.
+    fn parameters(&self, head: &Parts) -> Option<&[String]> {
         // The handler of GET also serves HEAD.
         let method = if head.method == Method::HEAD {
             "GET"
@@ -72,13 +91,46 @@ impl Tenancy {
         };
         let path: Vec<&str> = head.uri.path().split('/').collect();
         let candidates = self.routes.iter().filter(|route| route.matches(&path));
-        let route = candidates.max_by_key(|route| route.precedence());
-        route.is_some_and(|route| route.scoped_methods.iter().any(|scoped| scoped == method))
+        let route = candidates.max_by_key(|route| route.precedence())?;
+        route.parameters.get(method).map(Vec::as_slice)
+    }
+
+    fn is_scoped(&self, head: &Parts) -> bool {
+        let listed = self.parameters(head).unwrap_or_default();
+        listed.iter().any(|name| name == PARAMETER)
+    }
+
+    /// Refuses a change that has an unknown query parameter. Like [`named_tenant`], it does not
+    /// decode names.
+    fn check_query(&self, head: &Parts) -> Result<(), Problem> {
+        if head.method.is_safe() {
+            return Ok(());
+        }
+        let Some(listed) = self.parameters(head) else {
+            // The router responds with 404 or 405.
+            return Ok(());
+        };
+        let pairs = head.uri.query().unwrap_or_default().split('&');
+        for pair in pairs.filter(|pair| !pair.is_empty()) {
+            let name = pair.split_once('=').map_or(pair, |(name, _)| name);
+            let is_listed = listed.iter().any(|known| known == name);
+            if !is_listed && !COMMON_PARAMETERS.contains(&name) {
+                let hint = if listed.is_empty() {
+                    String::from("this operation takes no query parameters")
+                } else {
+                    format!("this operation takes: {}", listed.join(", "))
+                };
+                let error = format!("unknown query parameter `{name}`");
+                return Err(Problem::usage(error).with_hint(hint));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the name of the request's tenant, if its key or its query gives one. No refusal
     /// depends on whether a tenant exists. `is_public` means that the path needs no key.
     pub(super) fn select(&self, head: &Parts, is_public: bool) -> Result<TenantParam, Problem> {
+        self.check_query(head)?;
         let named = named_tenant(&head.uri)?;
         let identity = head.extensions.get::<Identity>();
         let Some(own) = identity.and_then(|identity| identity.tenant.clone()) else {
