@@ -4,6 +4,7 @@
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::State;
+use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
@@ -49,7 +50,7 @@ pub(super) fn router(handlers: OpenApiRouter) -> (Router, Tenancy) {
         .split_for_parts();
     // Serialisation cannot fail: the document is built from our own types.
     let mut openapi = serde_json::to_value(openapi).unwrap_or_default();
-    describe_access_control(&mut openapi);
+    complete_document(&mut openapi);
     let router = router
         .fallback(async || HttpError::unknown_path())
         .method_not_allowed_fallback(async || HttpError::method_not_allowed())
@@ -57,8 +58,9 @@ pub(super) fn router(handlers: OpenApiRouter) -> (Router, Tenancy) {
     (router, Tenancy::new(&openapi))
 }
 
-/// Adds the Bearer scheme, and the errors that follow from an operation's method and path.
-fn describe_access_control(openapi: &mut Value) {
+/// Adds the Bearer scheme, missing descriptions, and the errors that follow from an operation's
+/// method and path.
+fn complete_document(openapi: &mut Value) {
     openapi["components"]["securitySchemes"]["bearer"] = json!({
         "type": "http",
         "scheme": "bearer",
@@ -72,6 +74,7 @@ fn describe_access_control(openapi: &mut Value) {
             let Some(operation) = item.get_mut(method) else {
                 continue;
             };
+            describe_responses(operation);
             if !is_probe && !is_login {
                 operation["security"] = json!([{ "bearer": [] }]);
             }
@@ -98,6 +101,17 @@ fn describe_access_control(openapi: &mut Value) {
                     });
                 }
             }
+        }
+    }
+}
+
+/// OpenAPI requires a description of every response. The default is its reason phrase.
+fn describe_responses(operation: &mut Value) {
+    for (status, response) in operation["responses"].as_object_mut().into_iter().flatten() {
+        if response.get("description").is_none() {
+            let code = StatusCode::from_bytes(status.as_bytes()).ok();
+            let reason = code.and_then(|code| code.canonical_reason());
+            response["description"] = json!(reason.unwrap_or_default());
         }
     }
 }
