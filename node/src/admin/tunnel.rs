@@ -35,8 +35,8 @@ use futures::stream;
 use parking_lot::Mutex;
 use quorate_admin::api::{Code, Problem, RECOVERY_PATH, REVOCATIONS_PATH};
 use quorate_admin::{
-    AdminService, HttpError, LOGIN_PATH, Peer, STALE_HEADER, discard_body, is_import,
-    is_login_path, read_at_least, read_small_body,
+    AdminService, HttpError, LOGIN_PATH, Peer, STALE_HEADER, is_import, is_login_path,
+    read_at_least, read_small_body,
 };
 use quorate_model::ids::{NodeId, Origin};
 use quorate_transport::{Caller, KnownPeer, Serve, Service, Transport};
@@ -172,7 +172,7 @@ impl TunnelClient {
             let upload = self.next_upload.fetch_add(1, Ordering::Relaxed);
             head.upload = Some(upload);
             let result = self.send_import(head, upload, &mut body).await;
-            discard_body(body);
+            drop(body);
             result?
         } else {
             let body = read_small_body(body).await?;

@@ -1,11 +1,17 @@
 //! Reads request bodies within limits on size and time.
 
+use std::mem;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, Bytes, HttpBody};
+use axum::http::header::EXPECT;
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use http_body_util::BodyExt;
+use hyper::body::{Frame, SizeHint};
+use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use super::http_error::{HttpError, MAX_BODY_BYTES};
@@ -63,13 +69,59 @@ async fn read_all(mut body: Body, limit: usize) -> Result<Vec<u8>, HttpError> {
     Ok(bytes)
 }
 
-/// Briefly reads and drops the body of a refused upload. Closing the connection at once would fail
-/// the client's write before it has read the response.
-pub fn discard_body(mut body: Body) {
-    // Detached: the task ends with its connection, or at the timeout.
-    tokio::spawn(timeout(DISCARD_TIMEOUT, async move {
-        while let Some(Ok(_)) = body.frame().await {}
-    }));
+/// Makes `body` briefly read and discard its remainder when it is dropped. Otherwise, a response
+/// that precedes the end of the body would close the connection without notice, and fail the
+/// client's write or its next request.
+pub(super) fn drain_on_drop(head: &Parts, body: Body) -> Body {
+    Body::new(DrainOnDrop {
+        body,
+        // A client that expects `100 Continue` sends nothing until the first read.
+        is_arriving: !head.headers.contains_key(EXPECT),
+    })
+}
+
+struct DrainOnDrop {
+    body: Body,
+    is_arriving: bool,
+}
+
+impl HttpBody for DrainOnDrop {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let result = Pin::new(&mut self.body).poll_frame(context);
+        self.is_arriving = matches!(result, Poll::Pending | Poll::Ready(Some(Ok(_))));
+        result
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl Drop for DrainOnDrop {
+    fn drop(&mut self) {
+        if !self.is_arriving || self.body.is_end_stream() {
+            return;
+        }
+        let Ok(runtime) = Handle::try_current() else {
+            return;
+        };
+        let mut body = mem::take(&mut self.body);
+        // Detached: the task ends with its connection, or at the timeout.
+        runtime.spawn(async move {
+            let drain = async { while let Some(Ok(_)) = body.frame().await {} };
+            timeout(DISCARD_TIMEOUT, drain).await
+        });
+    }
 }
 
 pub(super) fn timed_out() -> HttpError {

@@ -32,7 +32,7 @@ use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::timeout;
 use tracing::{error, warn};
 
-pub use self::body::{discard_body, is_import, read_at_least, read_small_body};
+pub use self::body::{is_import, read_at_least, read_small_body};
 use self::connection::{Connection, DRAIN_TIMEOUT};
 pub use self::extract::{JsonBody, PathParam, QueryParams};
 pub use self::http_error::HttpError;

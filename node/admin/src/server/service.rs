@@ -12,7 +12,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Request};
 use axum::http::header::{
-    AUTHORIZATION, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, X_CONTENT_TYPE_OPTIONS,
+    AUTHORIZATION, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS,
 };
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
@@ -24,7 +24,7 @@ use hyper_util::service::TowerToHyperService;
 use tokio::sync::Semaphore;
 use utoipa_axum::router::OpenApiRouter;
 
-use super::body::{discard_body, is_import, read_import};
+use super::body::{drain_on_drop, is_import, read_import};
 use super::http_error::{HttpError, MAX_BODY_BYTES};
 use super::router::{METRICS_PATH, PROBE_PATHS, is_login_path, router};
 use super::tenancy::{self, Tenancy};
@@ -195,17 +195,9 @@ impl AdminService {
     }
 
     async fn dispatch(&self, peer: Peer, request: Request) -> Result<Response, HttpError> {
-        let (mut head, mut body) = request.into_parts();
-        let should_forward = match self.admit(&peer, &mut head).await {
-            Ok(should_forward) => should_forward,
-            Err(error) => {
-                // A client that expects `100 Continue` has not started to send.
-                if is_import(&head) && !head.headers.contains_key(EXPECT) {
-                    discard_body(body);
-                }
-                return Err(error);
-            }
-        };
+        let (mut head, body) = request.into_parts();
+        let mut body = drain_on_drop(&head, body);
+        let should_forward = self.admit(&peer, &mut head).await?;
         if should_forward {
             let request = Request::from_parts(head, body);
             return Ok(self.backend.forward(peer, request).await);
@@ -261,7 +253,6 @@ impl AdminService {
             return Ok((text, Box::new(permit)));
         }
         let Ok(permit) = Arc::clone(&self.imports).try_acquire_owned() else {
-            discard_body(body);
             let reason = "other imports are in progress";
             return Err(HttpError::too_many_requests(reason, Duration::from_secs(5)));
         };

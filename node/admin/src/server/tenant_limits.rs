@@ -12,7 +12,7 @@ use axum::body::Body;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::body::{discard_body, read_import};
+use super::body::read_import;
 use super::http_error::HttpError;
 
 const CHANGE_INTERVAL: Duration = Duration::from_millis(20);
@@ -133,13 +133,7 @@ impl TenantLimits {
             let upload = acquire(&self.uploads, MAX_IMPORT_WAIT, reason).await?;
             Ok::<_, HttpError>([own, upload])
         };
-        let [own, upload] = match turn.await {
-            Ok(permits) => permits,
-            Err(error) => {
-                discard_body(body);
-                return Err(error);
-            }
-        };
+        let [own, upload] = turn.await?;
         let text = read_import(body, MAX_IMPORT_BYTES).await?;
         let running = acquire(&self.running_imports, MAX_IMPORT_WAIT, reason).await?;
         let permit = ImportPermit {
