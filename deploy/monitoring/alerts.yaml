@@ -251,55 +251,72 @@ groups:
           summary: The clock of node {{ $labels.instance }} is off by {{ $value | humanizeDuration }}.
           description: Synchronise it with NTP. The node checks tokens and certificates against it.
 
+  # The label `tenant` is absent for the default tenant. Other tenants' objects are seen only by a
+  # scrape with an API key.
   - name: quorate-streams-and-queues
     rules:
       - alert: QuorateObjectFull
-        expr: max by (job, namespace, kind, name) (quorate_object_full) > 0
+        expr: max by (job, namespace, tenant, kind, name) (quorate_object_full) > 0
         labels: { severity: critical }
         annotations:
-          summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} is full.
+          summary: >-
+            The {{ $labels.kind }} {{ $labels.name }} of
+            {{ with $labels.tenant }}tenant {{ . }} in {{ end }}{{ $labels.job }} is full.
           description: >-
-            It refuses publishes. `quorate {{ $labels.kind }} show {{ $labels.name }}` names its
-            largest publishers. Stop one, add a queue's consumers, restore a sink's target, or raise
-            `--max-bytes`.
+            It refuses publishes. `quorate {{ $labels.kind }} show {{ $labels.name }}
+            {{- with $labels.tenant }} --tenant {{ . }}{{ end }}` names its largest publishers. Stop
+            one, add a queue's consumers, restore a sink's target, or raise `--max-bytes`.
 
       - alert: QuorateObjectFilling
-        expr: min by (job, namespace, kind, name) (quorate_object_full_in_seconds)
+        expr: min by (job, namespace, tenant, kind, name) (quorate_object_full_in_seconds)
         labels: { severity: warning }
         annotations:
-          summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} is filling up.
+          summary: >-
+            The {{ $labels.kind }} {{ $labels.name }} of
+            {{ with $labels.tenant }}tenant {{ . }} in {{ end }}{{ $labels.job }} is filling up.
           description: >-
-            It reaches its size limit in about {{ $value | humanizeDuration }}.
-            `quorate {{ $labels.kind }} show {{ $labels.name }}` names its largest publishers.
+            It reaches its size limit in about {{ $value | humanizeDuration }}. `quorate
+            {{ $labels.kind }} show {{ $labels.name }}
+            {{- with $labels.tenant }} --tenant {{ . }}{{ end }}` names its largest publishers.
 
       - alert: QuorateObjectDropping
-        expr: max by (job, namespace, kind, name) (quorate_object_dropping) > 0
+        expr: max by (job, namespace, tenant, kind, name) (quorate_object_dropping) > 0
         labels: { severity: warning }
         annotations:
-          summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} loses messages.
+          summary: >-
+            The {{ $labels.kind }} {{ $labels.name }} of
+            {{ with $labels.tenant }}tenant {{ . }} in {{ end }}{{ $labels.job }} loses messages.
           description: >-
-            `quorate {{ $labels.kind }} show {{ $labels.name }}` names its largest publishers. Stop
+            `quorate {{ $labels.kind }} show {{ $labels.name }}
+            {{- with $labels.tenant }} --tenant {{ . }}{{ end }}` names its largest publishers. Stop
             one, add a queue's consumers, restore a sink's target, or raise the limits.
 
       - alert: QuorateObjectLagging
-        expr: max by (job, namespace, kind, name) (quorate_object_lagging) > 0
+        expr: max by (job, namespace, tenant, kind, name) (quorate_object_lagging) > 0
         labels: { severity: warning }
         annotations:
-          summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} lags.
+          summary: >-
+            The {{ $labels.kind }} {{ $labels.name }} of
+            {{ with $labels.tenant }}tenant {{ . }} in {{ end }}{{ $labels.job }} lags.
           description: >-
             A message has waited for `--alarm-age`. Check a queue's consumers or a sink's last error
-            with `quorate {{ $labels.kind }} show {{ $labels.name }}`.
+            with `quorate {{ $labels.kind }} show {{ $labels.name }}
+            {{- with $labels.tenant }} --tenant {{ . }}{{ end }}`.
 
       # The aggregation keeps the alert pending when the connector moves to another node. The two
       # are scraped at different times, so an evaluation can find the series on neither.
       - alert: QuorateConnectorFailing
-        expr: max by (job, namespace, kind, name) (quorate_connector_failing) > 0
+        expr: max by (job, namespace, tenant, kind, name) (quorate_connector_failing) > 0
         for: 5m
         keep_firing_for: 2m
         labels: { severity: warning }
         annotations:
-          summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} keeps failing.
-          description: Run `quorate {{ $labels.kind }} show {{ $labels.name }}` for the last error.
+          summary: >-
+            The {{ $labels.kind }} {{ $labels.name }} of
+            {{ with $labels.tenant }}tenant {{ . }} in {{ end }}{{ $labels.job }} keeps failing.
+          description: >-
+            Run `quorate {{ $labels.kind }} show {{ $labels.name }}
+            {{- with $labels.tenant }} --tenant {{ . }}{{ end }}` for the last error.
 
       # A replay of old messages also lags, but catches up.
       - alert: QuorateStreamReaderLagging
@@ -309,17 +326,24 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: A reader of the stream {{ $labels.name }} on {{ $labels.instance }} falls behind.
+          summary: >-
+            A reader of the stream
+            {{ $labels.name }}{{ with $labels.tenant }} of tenant {{ . }}{{ end }} on
+            {{ $labels.instance }} falls behind.
           description: It loses messages once its lag reaches `--max-age`. Restart it or speed it up.
 
       - alert: QuorateObjectDeadLetters
-        expr: max by (job, namespace, kind, name) (quorate_object_dead_letters) > 0
+        expr: max by (job, namespace, tenant, kind, name) (quorate_object_dead_letters) > 0
         labels: { severity: warning }
         annotations:
-          summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} has dead letters.
+          summary: >-
+            The {{ $labels.kind }} {{ $labels.name }} of
+            {{ with $labels.tenant }}tenant {{ . }} in {{ end }}{{ $labels.job }} has dead letters.
           description: >-
-            `quorate {{ $labels.kind }} show {{ $labels.name }}` names their publishers. Retry or
-            purge them with `quorate {{ $labels.kind }} dead-letters {{ $labels.name }}`.
+            `quorate {{ $labels.kind }} show {{ $labels.name }}
+            {{- with $labels.tenant }} --tenant {{ . }}{{ end }}` names their publishers. Retry or
+            purge them with `quorate {{ $labels.kind }} dead-letters {{ $labels.name }}
+            {{- with $labels.tenant }} --tenant {{ . }}{{ end }}`.
 
       - alert: QuorateNoDiskForObjects
         expr: max by (job, namespace) (quorate_object_shard_full) > 0

@@ -12,6 +12,9 @@ scrape_configs:
     # If `admin.cert` is set:
     # scheme: https
     # tls_config: { ca_file: ca.pem }
+    # If the cluster has tenants. Without a key, no alert covers their streams, queues, sinks and
+    # sources. Create one with `quorate api-key create --role viewer`.
+    # authorization: { credentials_file: quorate.key }
     static_configs:
       - targets:
           - 127.0.0.1:18083

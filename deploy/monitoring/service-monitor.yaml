@@ -2,6 +2,9 @@
 # quorate-metrics. It requires the Prometheus operator. Apply it in the cluster's namespace, and
 # allow Prometheus in the NetworkPolicy; see docs/guides/monitor.md.
 #
+# If the cluster has tenants, add an API key to the endpoint, or no alert covers their objects:
+#   authorization: { credentials: { name: quorate-metrics-key, key: key } }
+#
 # Must match the output of deploy/helm/quorate with serviceMonitor.enabled; .ci/full verifies
 # this.
 apiVersion: monitoring.coreos.com/v1

@@ -118,6 +118,9 @@ serviceMonitor:
   # `serverName` must be a name in the certificate; it defaults to RELEASE-admin.NAMESPACE.svc.
   # Example: { ca: { secret: { name: quorate-admin-tls, key: ca.crt } } }
   tlsConfig: {}
+  # A Secret with a viewer's API key. Without it, the metrics omit tenants and their objects.
+  # Example: { credentials: { name: quorate-metrics-key, key: key } }
+  authorization: {}
 
 # Spreads the pods over availability zones, and sets `node.zone`. See docs/guides/deploy.md.
 zones:

@@ -19,6 +19,9 @@ spec:
       {{- $tls := mergeOverwrite (dict "serverName" $name) .Values.serviceMonitor.tlsConfig }}
       tlsConfig: {{- toYaml $tls | nindent 8 }}
       {{- end }}
+      {{- with .Values.serviceMonitor.authorization }}
+      authorization: {{- toYaml . | nindent 8 }}
+      {{- end }}
       relabelings:
         # The alerts and the dashboard identify a cluster by its job: NAMESPACE/RELEASE.
         - action: replace
