@@ -319,6 +319,23 @@ mod tests {
     }
 
     #[test]
+    fn masked_header_value_does_not_replace_the_stored_one() {
+        let mut stored = Options::default();
+        stored.set("header", "Authorization: Bearer real");
+        for (header, is_valid) in [
+            ("Authorization: ***", false),
+            ("Authorization:***", false),
+            ("X-Site: 1\nAuthorization: Bearer ***", false),
+            ("Authorization: Bearer a***", true),
+            (MASK, true),
+        ] {
+            let mut spec = draft("https://a/hook").unwrap();
+            set_option(spec.connector_mut().unwrap(), "header", header);
+            assert_eq!(seal(&mut spec, &stored).is_ok(), is_valid, "{header}");
+        }
+    }
+
+    #[test]
     fn mistakes_are_named_without_quoting_the_password() {
         for (url, expected) in [
             ("postgres://u:hunter2/x@a/db", "percent-encoded"),

@@ -476,6 +476,8 @@ fn declarations_are_applied_from_the_configuration_and_by_command() {
         "create stream s7:",
     );
     mqtt(&node, "pub -q 1 a x").expect_success();
+    let plan = query(&node, &format!("{apply} --prune --dry-run"));
+    assert_eq!(plan["discards"]["messages"], 1);
     assert_fails(
         &node,
         &format!("{apply} --prune"),

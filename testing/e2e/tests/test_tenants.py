@@ -970,6 +970,31 @@ def leave_backlog(tenant, count):
         publisher.publish("kept", os.urandom(10_000))
 
 
+def test_apply_checks_the_quota_first_and_deletes_last(new_tenant):
+    def apply(sizes, **query):
+        file = "".join(
+            f"[[stream]]\nname = '{name}'\ntopics = ['a']\nmax_bytes = '{size}'\n"
+            for name, size in sizes.items()
+        )
+        path = f"{API}/declarations/import"
+        return tenant.api.send("POST", path, {"prune": "true"} | query, file)
+
+    def steps(sizes):
+        return [f"{change['action']} {change['name']}" for change in apply(sizes).json()["changes"]]
+
+    tenant = new_tenant(max_stored_bytes="10MB")
+    assert steps({"old": "1MB"}) == ["create old"]
+    for query in [{"dry_run": "true"}, {}]:
+        refusal = apply({"a": "6MB", "b": "6MB"}, **query)
+        assert refusal.status == 403, refusal.text
+        assert "stream `b`" in refusal.json()["error"]
+    assert steps({"old": "1MB"}) == []
+
+    assert steps({"old": "1MB", "a": "1MB", "b": "7MB"}) == ["create a", "create b"]
+    assert steps({"a": "7MB", "b": "1MB"}) == ["update b", "update a", "delete old"]
+    assert steps({"c": "7MB"}) == ["delete a", "create c", "delete b"]
+
+
 def test_less_room_for_backlogs_needs_confirmation(cluster, operator, new_tenant):
     tenant = new_tenant(max_stored_bytes="1GB")
     leave_backlog(tenant, 150)

@@ -184,6 +184,18 @@ def test_source_asks_before_it_leaves_its_session(rig, mosquitto):
     source.wait_for_worker(delivered=1)
 
 
+def test_deleting_or_renaming_a_source_asks(rig, mosquitto, tmp_path):
+    source = rig.source(mosquitto.url, topic=rig.topic)
+    with pytest.raises(CommandFailed, match="gives up its session"):
+        source.run("delete")
+    file = tmp_path / "renamed.toml"
+    file.write_text(f"[[source]]\nname = 'renamed'\nurl = '{mosquitto.url}'\ntopics = ['x']")
+    plan = rig.node.query("apply", file, "--prune", "--dry-run")
+    assert "gives up its session" in plan["warning"]
+    assert plan["discards"] == {"messages": None}
+    assert plan["changes"][0]["action"] == "create"
+
+
 def test_refused_filter_is_retried_while_the_others_flow(rig):
     other = rig.other_node()
     source = rig.source(f"mqtt://{HOST}:{other.mqtt_port}", topic=[rig.topic, "$queue/late/#"])
