@@ -16,8 +16,8 @@ use crate::message::{parse_rule, rule_filters};
 use crate::schemas::compile;
 pub use crate::settings::MASK;
 use crate::settings::{
-    ALLOW_V1_CERTIFICATES, BATCH_DELAY, Context, InvalidSetting, MAX_BACKOFF, OptionSpec, PASSWORD,
-    QUERY, SKIP_REJECTED, SPARKPLUG_SEQ, Settings, TIMEOUT, USERNAME, Url,
+    ALLOW_V1_CERTIFICATES, BATCH_DELAY, Context, Input, InvalidSetting, MAX_BACKOFF, OptionSpec,
+    PASSWORD, QUERY, SKIP_REJECTED, SPARKPLUG_SEQ, Settings, TIMEOUT, USERNAME, Url,
 };
 use crate::sparkplug::add_node_filters;
 
@@ -141,6 +141,9 @@ pub fn seal(draft: &mut ObjectSpec, stored: &Options) -> Result<Options, Invalid
                 option
                     .invalid("`***` stands for a stored secret, and there is none; give its value")
             })?;
+        } else if option.input == Input::List && value.lines().any(ends_with_mask) {
+            return Err(option
+                .invalid("`***` stands for all stored values; give each of them, or only `***`"));
         }
         if value.lines().any(|line| line == MASK) {
             return Err(option.invalid("`***` stands for all stored values; give each of them"));
@@ -153,6 +156,11 @@ pub fn seal(draft: &mut ObjectSpec, stored: &Options) -> Result<Options, Invalid
     }
     check(kind, draft, &secrets)?;
     Ok(secrets)
+}
+
+/// Whether the last word of a line is the mask, as in `Authorization: Bearer ***`.
+fn ends_with_mask(line: &str) -> bool {
+    line.trim_end().rsplit([':', ' ', '\t']).next() == Some(MASK)
 }
 
 fn find_option(kind: &Kind, name: &str) -> Result<OptionSpec, InvalidSetting> {

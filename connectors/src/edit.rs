@@ -78,6 +78,16 @@ pub fn leaves_session(old: &ObjectSpec, new: &ObjectSpec) -> bool {
     old.kind() == ObjectKind::Source && before.is_some() && before != after
 }
 
+/// Whether `spec` is an MQTT source, for which the other broker keeps a session.
+pub fn has_session(spec: &ObjectSpec) -> bool {
+    spec.kind() == ObjectKind::Source && spec.connector().and_then(session_of).is_some()
+}
+
+/// Whether `spec` is a Kafka source, whose offsets this cluster stores.
+pub fn has_offsets(spec: &ObjectSpec) -> bool {
+    spec.kind() == ObjectKind::Source && spec.connector().and_then(kafka_topic_of).is_some()
+}
+
 /// Whether `old` is a Kafka source, and `new` has no use for its offsets.
 pub fn forgets_offsets(old: &ObjectSpec, new: &ObjectSpec) -> bool {
     let before = old.connector().and_then(kafka_topic_of);

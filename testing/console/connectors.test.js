@@ -258,7 +258,9 @@ test('a source is created, edited, paused and deleted', async (tab) => {
   assert.deepEqual(await edit(tab, { Retain: false }), { options: { retain: 'false' } });
   await tab.complete(tab.button('Pause'), 'Pause');
   await tab.sees('Paused', tab.region('Activity'));
-  await tab.complete(tab.button('Delete'), 'Delete');
+  await tab.button('Delete').click();
+  await tab.submit(tab.dialog, {}, 'Delete');
+  await tab.submit(tab.dialog, { 'Accept the loss': true }, 'Delete');
   await tab.sees('No sources');
 });
 

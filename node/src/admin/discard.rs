@@ -88,7 +88,14 @@ pub(super) async fn check(
     if caller.may_discard {
         return Ok(());
     }
-    let counted = timeout(COUNT_TIMEOUT, Box::pin(count)).await;
+    require_no_loss(Box::pin(count)).await
+}
+
+/// Fails with a [`refusal`] unless `count` finds that a change costs nothing.
+pub(super) async fn require_no_loss(
+    count: impl Future<Output = Result<Loss, Problem>>,
+) -> Result<(), Problem> {
+    let counted = timeout(COUNT_TIMEOUT, count).await;
     let Loss {
         messages,
         is_incomplete,
@@ -291,6 +298,8 @@ pub(super) struct TenantStorage {
     pub(super) max_stored_bytes: Option<u64>,
     /// Retained messages, sessions, wills, and what the objects reserve.
     pub(super) state_bytes: u64,
+    /// The same without the objects.
+    pub(super) used_bytes: u64,
 }
 
 impl TenantStorage {
@@ -305,6 +314,7 @@ impl TenantStorage {
                 has_consumers: clients.session_bytes > 0,
                 max_stored_bytes: view.policy().tenants().quotas(tenant).max_stored_bytes,
                 state_bytes: reserved.saturating_add(used),
+                used_bytes: used,
             }
         })
         .await

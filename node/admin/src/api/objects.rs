@@ -7,7 +7,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{ConnectorInfo, MessageProperties, OptionValue, Payload, Secret};
+use super::{ConnectorInfo, Discards, MessageProperties, OptionValue, Payload, Secret};
 
 /// A `stream`, `queue`, `sink` or `source`. Each kind has its own names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -426,6 +426,12 @@ pub struct ApplyPlan {
     pub unchanged: u64,
     /// Number of objects that are kept although the file does not declare them.
     pub undeclared: u64,
+    /// Present in a dry run if the changes would discard or alter messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub discards: Option<Discards>,
+    /// Describes `discards`, and is present with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// A new version of a schema.

@@ -66,7 +66,7 @@ pub(super) struct Change {
 pub(super) struct Plan {
     /// The versions to add, before the sinks that use them change.
     pub(super) schemas: Vec<PayloadSchema>,
-    /// Deletions precede creations, for which they may make room.
+    /// A stream is created before its sinks, and deleted after them. See also `schedule::order`.
     pub(super) changes: Vec<Change>,
     unchanged: u64,
     undeclared: u64,
@@ -219,7 +219,8 @@ impl DeclaredObjects {
         Ok(resulting)
     }
 
-    /// Fails if the catalog would reject any of the changes, unless for a tenant's share or quota.
+    /// Fails if the catalog would reject any of the changes, unless for the limits that
+    /// `schedule::order` checks.
     pub(super) fn plan<'a>(
         &self,
         existing: impl IntoIterator<Item = &'a Object>,
@@ -397,6 +398,8 @@ impl Plan {
             changes: self.changes.into_iter().map(|change| change.info).collect(),
             unchanged: self.unchanged,
             undeclared: self.undeclared,
+            discards: None,
+            warning: None,
         }
     }
 }
@@ -503,6 +506,10 @@ impl Change {
             backlog: Backlog::Unaffected,
             command: CatalogCommand::Delete { id: object.id },
         }
+    }
+
+    pub(super) fn subject(&self) -> String {
+        format!("{} `{}`", self.info.kind, self.info.name)
     }
 
     pub(super) fn audit_action(&self) -> String {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use quorate_admin::api::Problem;
-use quorate_connectors::edit::{forgets_offsets, leaves_session};
+use quorate_connectors::edit::{forgets_offsets, has_offsets, has_session, leaves_session};
 use quorate_model::ids::{ObjectId, Offset, TenantId, Timestamp};
 use quorate_model::message_log::objects::{
     Amount, ListRequest, ObjectRequest, ObjectResponse, ObjectSizes, ObjectStats, PendingAction,
@@ -156,12 +156,22 @@ pub(in crate::admin) fn total_delayed(node: &LocalNode) -> Result<u64, Problem> 
 
 async fn of_deletion(node: &LocalNode, object: &Object) -> Result<Loss, Problem> {
     let held = stats(node, object.id).await?.held;
-    Ok(Loss::new(held.messages, |messages| {
-        format!(
-            "{} holds {messages}, which deleting it discards",
-            label(object)
-        )
-    }))
+    let label = label(object);
+    let mut loss = Loss::new(held.messages, |messages| {
+        format!("{label} holds {messages}, which deleting it discards")
+    });
+    if has_session(&object.spec) {
+        loss.include(Loss::of_unknown_size(format!(
+            "deleting {label} gives up its session on the other broker, and any messages that \
+             wait in it"
+        )));
+    }
+    if has_offsets(&object.spec) {
+        loss.include(Loss::of_unknown_size(format!(
+            "deleting {label} forgets its offsets, and leaves any unread records behind"
+        )));
+    }
+    Ok(loss)
 }
 
 async fn of_update(

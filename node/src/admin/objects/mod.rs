@@ -19,6 +19,7 @@
 //! - `audience`: which objects a caller sees, and how it names their publishers.
 //! - `publishers`: describes an object's largest publishers, and the commands that stop them.
 //! - `declarations`, `settings`: convert what operators write, without I/O.
+//! - `schedule`: orders the changes of a file, and checks that there is room for them.
 //! - `v3`: cancels delayed messages in cluster version 3.
 
 pub(super) mod apply;
@@ -39,6 +40,7 @@ mod queues;
 pub(super) mod retry;
 pub(super) mod roll_call;
 pub(super) mod rules;
+mod schedule;
 mod schemas;
 mod settings;
 mod sinks;

@@ -107,7 +107,7 @@ async fn update_source(
     Ok(Json(info))
 }
 
-/// Delete a source and its position. One that has dead letters needs `force`.
+/// Delete a source and its position. It needs `force`, because unread messages may wait upstream.
 #[utoipa::path(
     delete, path = "/api/v1/sources/{name}", tag = "sinks and sources",
     params(("name" = String, Path, description = "Source name"), DiscardOptions, TenantParam),

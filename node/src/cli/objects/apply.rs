@@ -46,6 +46,9 @@ pub(in crate::cli) async fn run(
     let verb = if args.dry_run { "would make" } else { "made" };
     let changes = count((plan.schemas.len() + plan.changes.len()) as u64, "change");
     output.line(&format!("{verb} {changes}; {} unchanged", plan.unchanged))?;
+    if let Some(warning) = &plan.warning {
+        output.warning(&one_line(warning));
+    }
     if plan.undeclared > 0 {
         let kept = plan.undeclared;
         output.note(&format!(
