@@ -517,6 +517,36 @@ mod tests {
     }
 
     #[test]
+    fn host_without_the_list_of_names_issues_no_certificate_that_lacks_them() {
+        let (root, mut files) = installed_host();
+        set_up_first(&mut files, "a@10.0.0.1").unwrap();
+        fs::remove_file(root.path().join(TLS_NAMES.trim_start_matches('/'))).unwrap();
+        let guest = NodeName::new("b@10.0.0.2").unwrap();
+        let error = issue(&files, &guest).err().unwrap().error;
+        assert!(error.contains("mqtt.example.com"), "{error}");
+
+        files.replace(TLS_NAMES, "", Readers::Everyone);
+        assert!(issue(&files, &guest).is_ok());
+    }
+
+    #[test]
+    fn changed_replicant_secret_is_not_taken_for_another_cluster() {
+        let (_root, mut first) = installed_host();
+        set_up_first(&mut first, "a@10.0.0.1").unwrap();
+        let (_other_root, mut second) = installed_host();
+        let replicant = node("b@10.0.0.2", Roles::Replicant);
+        let old = Invitation::parse(&invitation_text(&first, "b@10.0.0.2")).unwrap();
+        invited_host(&mut second, &replicant, None, &old).unwrap();
+        record_cluster(&mut second, &old.cluster_id);
+
+        first.replace(REPLICANT_SECRET, &random_secret().unwrap(), Readers::Root);
+        let new = Invitation::parse(&invitation_text(&first, "b@10.0.0.2")).unwrap();
+        let problem = invited_host(&mut second, &replicant, None, &new).unwrap_err();
+        let hint = problem.hint.unwrap();
+        assert!(!hint.contains(SERVICE_DATA_DIR), "{hint}");
+    }
+
+    #[test]
     fn renewal_keeps_the_previous_certificate_and_key() {
         let (_root, mut files) = installed_host();
         set_up_first(&mut files, "a@10.0.0.1").unwrap();

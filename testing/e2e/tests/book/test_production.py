@@ -281,6 +281,38 @@ def test_lost_data_is_restored_and_not_replaced_by_an_empty_cluster(open_site):
     assert "alice" in second.run("quorate user list")
 
 
+def test_commands_beside_the_service_do_not_mislead(open_site):
+    site = open_site(2)
+    first, second = site.hosts.values()
+    for host in (first, second):
+        host.run(f"dpkg --install {PACKAGE_ON_PAGE}")
+    first.run("quorate setup init a@10.0.0.1 --core b@10.0.0.2 --password-stdin", PASSWORD)
+    second.run("quorate setup join -", first.run(f"cat {INVITATIONS}/b@10.0.0.2"))
+
+    assert "replicant-secret" not in first.run("quorate config reload 2>&1")
+    first.run("openssl rand -hex 32 > /etc/quorate/replicant-secret")
+    assert "replicant-secret has changed" in first.run("quorate config reload 2>&1")
+    assert_refused(first, "invite --replicant c@10.0.0.3", "systemctl restart quorate")
+
+    wait_until(
+        "the second core votes",
+        lambda: "1 other voters" in first.try_run("quorate node health --safe-to-stop").stdout,
+    )
+    before = state_of(first)
+    assert_refused(first, "renew", "lose its majority")
+    assert state_of(first) == before
+    first.run("quorate setup renew --yes")
+    first.run("quorate setup invite --replicant c@10.0.0.3")
+
+    second.run("systemctl stop quorate")
+    status = second.try_run("quorate cluster status").stderr
+    assert f"no node is running at {DATA}" in status
+    assert "systemctl start quorate" in status
+    started = second.try_run("timeout 10 quorate node start")
+    assert started.returncode == EXIT_USAGE, started.stderr
+    second.run("test ! -e quorate-data")
+
+
 def test_data_disk_is_mounted_where_the_service_can_use_it(open_site):
     [host] = open_site(1).hosts.values()
     host.run(f"dpkg --install {PACKAGE_ON_PAGE}")
