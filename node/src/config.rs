@@ -1,13 +1,17 @@
 //! Loads the node's configuration from a file, the environment and command-line flags.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quorate_conf::{LoadedConfig, Sources};
 use toml::{Table, Value};
 
 use crate::terminal::Failure;
 
+/// The default of `node.data_dir`.
+pub(crate) const DEFAULT_DATA_DIR: &str = "quorate-data";
+/// As in `deploy/systemd/quorate.service`.
+pub(crate) const SERVICE_DATA_DIR: &str = "/var/lib/quorate/data";
 /// Where systemd puts the service's credentials. They are there only while it runs.
 pub(crate) const CREDENTIALS: &str = "/run/credentials/quorate.service";
 /// Where systemd takes them from, under the same names.
@@ -18,6 +22,32 @@ const CLUSTER_RECORD: &str = "cluster-id";
 /// Whether the node with this configuration has been in a cluster, whatever its data directory says.
 pub(crate) fn has_cluster_record(config_file: &Path) -> bool {
     config_file.with_file_name(CLUSTER_RECORD).exists()
+}
+
+/// Whether the systemd service has run on this host. It may be stopped.
+pub(crate) fn has_service() -> bool {
+    let data_dir = Path::new(SERVICE_DATA_DIR);
+    // systemd links the parent to a private directory, into which only root can look.
+    data_dir.exists() || data_dir.parent().is_some_and(Path::is_symlink)
+}
+
+/// The files that differ from the running service's copies of them, which systemd makes only at a
+/// start. Files that this process cannot read are left out.
+pub(crate) fn changed_credentials() -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(CREDENTIALS) else {
+        return Vec::new();
+    };
+    let mut changed = Vec::new();
+    for entry in entries.flatten() {
+        let source = Path::new(CREDENTIAL_SOURCES).join(entry.file_name());
+        if let Ok(copy) = fs::read(entry.path())
+            && fs::read(&source).is_ok_and(|current| current != copy)
+        {
+            changed.push(source);
+        }
+    }
+    changed.sort();
+    changed
 }
 
 /// Loads and validates the configuration. `overrides` are the `--set KEY=VALUE` flags. `dir` is the

@@ -67,6 +67,9 @@ pub(crate) struct StartArgs {
 pub(crate) fn run(args: &StartArgs, dir: Option<&Path>, output: &Output) -> Result<(), Failure> {
     let sources = config::sources(args.config.as_deref(), &args.set, dir)?;
     let loaded = quorate_conf::load(&sources)?;
+    if dir.is_none() {
+        check_not_beside_service(&loaded.config.node.data_dir)?;
+    }
     stderr::start_queue()
         .map_err(|error| Failure::internal(format!("cannot start the log writer: {error}")))?;
     let logging = logging::init(&loaded.config.log);
@@ -91,6 +94,19 @@ pub(crate) fn run(args: &StartArgs, dir: Option<&Path>, output: &Output) -> Resu
         .block_on(serve(live_config, &runtimes, args.until_stdin_closes));
     runtimes.shutdown();
     Ok(result.map_err(problems::retry_if_disk_is_full)?)
+}
+
+/// A node that is started by hand in place of the service would take its ports, admit anonymous
+/// clients, and leave a directory that later commands prefer to the service's.
+fn check_not_beside_service(data_dir: &Path) -> Result<(), Failure> {
+    let is_new_default = data_dir == Path::new(config::DEFAULT_DATA_DIR) && !data_dir.exists();
+    if is_new_default && config::has_service() {
+        return Err(Failure::usage(
+            "this host's node is a systemd service; this command would start another, empty one",
+            "run `systemctl start quorate`; for a separate node, pass --dir PATH",
+        ));
+    }
+    Ok(())
 }
 
 /// Locks the data directory, starts all components and stops them again on exit. Runs in the admin

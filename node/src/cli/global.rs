@@ -7,12 +7,11 @@ use clap::builder::NonEmptyStringValueParser;
 use quorate_admin::AdminClient;
 use quorate_admin::api::{Problem, Secret};
 
+pub(super) use crate::config::SERVICE_DATA_DIR;
+use crate::config::{DEFAULT_DATA_DIR, has_service};
 use crate::data_dir::ADMIN_SOCKET_FILE;
 use crate::terminal::ColorChoice;
 
-const DEFAULT_DATA_DIR: &str = "quorate-data";
-/// As in `deploy/systemd/quorate.service`.
-pub(super) const SERVICE_DATA_DIR: &str = "/var/lib/quorate/data";
 const DATA_DIR_ENV_VAR: &str = "QUORATE_NODE__DATA_DIR";
 /// There is no flag for the key, because other users can see a command line.
 const API_KEY_ENV_VAR: &str = "QUORATE_API_KEY";
@@ -72,10 +71,20 @@ impl GlobalArgs {
         self.admin.is_some()
     }
 
+    /// Whether `client` is for the node of this host's systemd service.
+    pub(super) fn selects_service(&self) -> bool {
+        if self.is_remote() {
+            return false;
+        }
+        if self.has_own_dir() {
+            return self.data_dir() == Path::new(SERVICE_DATA_DIR);
+        }
+        has_service()
+    }
+
     pub(super) fn client(&self) -> Result<AdminClient, Problem> {
-        let service = Path::new(SERVICE_DATA_DIR);
-        if !self.has_own_dir() && service.join(ADMIN_SOCKET_FILE).exists() {
-            return self.client_in(service);
+        if self.selects_service() {
+            return self.client_in(Path::new(SERVICE_DATA_DIR));
         }
         self.client_in(&self.data_dir())
     }

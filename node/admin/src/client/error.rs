@@ -42,7 +42,9 @@ impl From<ClientError> for Problem {
         let problem = |code| Self::new(code, message);
         match error {
             ClientError::NotRunning { .. } => problem(Code::Unavailable).with_hint(
-                "run `quorate node start`, or pass the node's data directory with --dir PATH",
+                "run `systemctl start quorate` or, without that service, `quorate node start`; if \
+                 the node is running, pass its data directory with --dir PATH (the service's is \
+                 /var/lib/quorate/data)",
             ),
             ClientError::ConnectionRefused { .. } => problem(Code::Unavailable)
                 .with_hint("start the node, or check admin.bind in its configuration"),
