@@ -13,7 +13,7 @@ use super::config_import;
 use super::global::GlobalArgs;
 use super::prompt::Consent;
 use crate::access_file::{self, AccessFile};
-use crate::config::{credential_overrides, load};
+use crate::config::{changed_credentials, credential_overrides, load};
 use crate::declarations_file::DeclarationsFile;
 use crate::mqtt;
 use crate::process::block_on;
@@ -76,6 +76,15 @@ pub(super) fn run(
             ))
         }),
         ConfigCommand::Reload { consent, json } => {
+            if global.selects_service() {
+                for file in changed_credentials() {
+                    output.warning(&format!(
+                        "{} has changed, but the node uses the old content until `systemctl \
+                         restart quorate`",
+                        file.display()
+                    ));
+                }
+            }
             block_on(reload(&global.client()?, *consent, *json, output))
         }
         ConfigCommand::HashPassword => {

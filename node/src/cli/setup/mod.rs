@@ -39,7 +39,7 @@ use super::progress::wait_for_operation;
 use super::prompt::{ask, read_password};
 use crate::admin::check_operator_password;
 use crate::admin::problems::{LEAVE_HINT, WIPE_HINT};
-use crate::config::{credential_overrides, load};
+use crate::config::{changed_credentials, credential_overrides, load};
 use crate::terminal::{Failure, Output, one_line};
 
 const TOKEN_LIFETIME_SECONDS: u64 = 24 * 60 * 60;
@@ -336,6 +336,11 @@ async fn invite(
     service::require()?;
     let name = plan::configured_name(files)?;
     guests.check_distinct(&name)?;
+    if changed_credentials().contains(&PathBuf::from(REPLICANT_SECRET)) {
+        let error = format!("{REPLICANT_SECRET} has changed, but the node still uses the old one");
+        let hint = "put it on all cores, and run `systemctl restart quorate` on one at a time";
+        return Err(Failure::usage(error, hint));
+    }
     let client = service::client();
     let status = client.status().await?;
     if status.this_node.phase == Phase::Idle {

@@ -82,7 +82,7 @@ pub(super) fn invited_host(
     }
     let secret = invitation.replicant_secret.expose();
     if state == HostState::Configured {
-        check_same_cluster(files, REPLICANT_SECRET, secret)?;
+        check_same_secret(files, invitation)?;
         if let Some(tls) = &invitation.tls {
             check_same_cluster(files, CA_CERT, &tls.ca)?;
         }
@@ -206,6 +206,25 @@ pub(super) fn other_cluster_hint(paths: &str) -> String {
          it is the inviting one, run `systemctl stop quorate`, move {paths} away, and repeat this \
          command"
     )
+}
+
+/// Never adopts the invitation's secret, which may be the older one.
+fn check_same_secret(files: &Files, invitation: &Invitation) -> Result<(), Problem> {
+    let secret = invitation.replicant_secret.expose();
+    let recorded = files.read(CLUSTER_ID)?;
+    let is_member = recorded.is_some_and(|id| id.trim() == invitation.cluster_id);
+    if is_member
+        && files
+            .read(REPLICANT_SECRET)?
+            .is_some_and(|own| own != secret)
+    {
+        let error = "the invitation is from this host's cluster, but has another replicant secret";
+        return Err(conflict(error).with_hint(format!(
+            "if the invitation is old, write a new one; otherwise copy {REPLICANT_SECRET} from the \
+             inviting core, and run `systemctl restart quorate`"
+        )));
+    }
+    check_same_cluster(files, REPLICANT_SECRET, secret)
 }
 
 fn check_same_cluster(files: &Files, path: &str, invited: &str) -> Result<(), Problem> {
