@@ -114,6 +114,11 @@ impl ServerCertificate {
         }
     }
 
+    /// The names for which the certificate is valid, in lower case.
+    pub(super) fn names(&self) -> Result<Vec<String>, Problem> {
+        Ok(Identity::of(&self.chain)?.names)
+    }
+
     /// Says why clients that accept `current` may reject this certificate.
     pub(super) fn risks_of_replacing(&self, current: &Self) -> Result<Vec<String>, Problem> {
         let new = Identity::of(&self.chain)?;

@@ -166,7 +166,39 @@ pub(super) fn issue(files: &Files, node: &NodeName) -> Result<IssuedCertificate,
              of your own, pass --cert and --key"
         ))
     })?;
+    // A renewal of this host's own certificate reports dropped names by itself.
+    if !files.has(TLS_NAMES)?
+        && let Ok(this_node) = configured_name(files)
+        && this_node != *node
+    {
+        check_no_shared_names(files, &this_node, &ca)?;
+    }
     Ok(IssuedCertificate { ca, server })
+}
+
+/// For a host without `TLS_NAMES`. Fails if its generated certificate shows that the cluster has such
+/// names.
+fn check_no_shared_names(files: &Files, this_node: &NodeName, ca: &str) -> Result<(), Problem> {
+    let own = ServerCertificate {
+        chain: files.read(SERVER_CERT)?.unwrap_or_default(),
+        key: Secret::new(""),
+    };
+    if own.verify(ca, this_node.host()).is_err() {
+        return Ok(());
+    }
+    // `Authority::issue` puts the host first.
+    let shared = Vec::from_iter(own.names()?.into_iter().skip(1));
+    if shared.is_empty() {
+        return Ok(());
+    }
+    let error = format!(
+        "{TLS_NAMES} is missing, so unlike this host's certificate, the new one would not be valid \
+         for {}",
+        shared.join(", ")
+    );
+    Err(conflict(&error).with_hint(format!(
+        "list the names that clients use in {TLS_NAMES}, one per line; for none, leave it empty"
+    )))
 }
 
 fn authority(files: &Files) -> Result<Authority, Problem> {
