@@ -173,7 +173,7 @@ async fn check(global: &GlobalArgs, args: &HealthArgs) -> Result<Outcome, Failur
     })
 }
 
-fn other_voters(group: &GroupSafety) -> usize {
+pub(super) fn other_voters(group: &GroupSafety) -> usize {
     group.caught_up.len() + group.catching_up.len() + group.damaged.len() + group.absent.len()
 }
 

@@ -15,9 +15,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use quorate_admin::ClientError;
 use quorate_admin::api::{
     AdminRole, ClusterStatus, Code, CreateTokenRequest, JoinRequest, NewOperator, Phase, Problem,
-    Secret, TokenRole,
+    Secret, StopVerdict, TokenRole,
 };
 use quorate_core::{SystemClock, TimeSource};
 use quorate_model::access::UserName;
@@ -35,6 +36,7 @@ use self::host::{Host, MQTT_PORT, NodeSettings};
 use self::invitation::{Admission, INVITE_HINT, Invitation, read_input};
 use self::plan::HostState;
 use super::global::{GlobalArgs, SERVICE_DATA_DIR};
+use super::health::other_voters;
 use super::progress::wait_for_operation;
 use super::prompt::{ask, read_password};
 use crate::admin::check_operator_password;
@@ -70,7 +72,7 @@ pub(super) enum SetupCommand {
         invitation: Option<PathBuf>,
         #[command(flatten)]
         certificate: CertificateArgs,
-        /// Do not ask for confirmation if a name is dropped or the CA changes
+        /// Do not ask for confirmation if a name is dropped, the CA changes or the quorum is at risk
         #[arg(long, short)]
         yes: bool,
     },
@@ -204,10 +206,34 @@ async fn renew(
         }
         ask("Clients may be unable to connect. Replace the certificate?")?;
     }
+    if let Some(risk) = restart_risk().await {
+        output.warning(&one_line(&risk));
+        if !yes {
+            output.hint("for details, run `quorate node health --safe-to-stop`");
+            ask("The cluster may be unavailable until this node is back. Restart it?")?;
+        }
+    }
     files.write()?;
     service::restart()?;
     service::wait_until_ready(output).await?;
     output.line("renewed the certificate and restarted the node")
+}
+
+/// Says why a restart of this node may stop the others. A stopping node waits by itself for cores
+/// that are catching up, and a single core has no better time to wait for.
+async fn restart_risk() -> Option<String> {
+    let safety = match service::client().stop_safety(None).await {
+        Ok(safety) => safety,
+        Err(ClientError::NotRunning { .. }) => return None,
+        Err(error) => return Some(format!("cannot tell whether a restart is safe: {error}")),
+    };
+    let has_other_cores = safety.groups.iter().any(|group| other_voters(group) > 0);
+    if has_other_cores && safety.verdict == StopVerdict::NoMajority {
+        return Some(String::from(
+            "without this node, a Raft group would lose its majority",
+        ));
+    }
+    None
 }
 
 /// Checks the configuration with the new certificate, so that a damaged one can be replaced.
