@@ -18,7 +18,7 @@ impl ValueOrigin {
     pub(crate) const DEFAULT: Self = Self(Cow::Borrowed("default"));
     pub(crate) const CLUSTER: Self = Self(Cow::Borrowed("cluster"));
     /// Origin of `transport.advertise` when it is not set explicitly.
-    pub(crate) const NAME_AND_BIND: Self = Self(Cow::Borrowed("from node.name and transport.bind"));
+    pub const NAME_AND_BIND: Self = Self(Cow::Borrowed("from node.name and transport.bind"));
 
     pub(crate) fn file(path: &Path, line: usize) -> Self {
         Self(format!("{}:{line}", path.display()).into())

@@ -294,7 +294,8 @@ fn node_alarms(node: &TopologyNode, is_stale: bool) -> Vec<Alarm> {
                 kind,
                 Warning,
                 summary,
-                "Allow UDP between the transport addresses of the two nodes, and check their load.",
+                "Allow UDP between the transport addresses of the two nodes, and check their load. \
+                 If an address has changed, set `transport.advertise` on that node.",
             )
             .about(&link.to)
             .involving(EntityKind::Node, &link.to),

@@ -1,9 +1,13 @@
 //! The alarms that a node raises about itself: its clock, its network, its file descriptors and
 //! the connections that it refuses. It sends them with its report.
 
+use std::io::ErrorKind;
+use std::net::UdpSocket;
+
 use quorate_admin::api::Severity::{Critical, Warning};
 use quorate_admin::api::{Alarm, EntityKind};
 use quorate_broker::{BrokerAdmin, RefusalCause};
+use quorate_conf::{LoadedConfig, ValueOrigin};
 use quorate_core::{SystemClock, TimeSource};
 use quorate_model::cluster::clock::millis_between;
 use quorate_wiring::ClusterHandle;
@@ -130,6 +134,27 @@ pub(super) fn latency(cluster: &ClusterHandle) -> Option<Alarm> {
     Some(raised.involving(EntityKind::Node, name))
 }
 
+/// A node whose address has changed still works over the connections that it opens itself, so
+/// nothing else shows the change until a second node has moved.
+pub(super) fn stale_address(loaded: &LoadedConfig) -> Option<Alarm> {
+    // An address that the operator has set may be that of a NAT gateway.
+    if *loaded.origins.get("transport.advertise") != ValueOrigin::NAME_AND_BIND {
+        return None;
+    }
+    let address = loaded.config.transport.advertise.ip()?;
+    let error = UdpSocket::bind((address, 0)).err()?;
+    if error.kind() != ErrorKind::AddrNotAvailable {
+        return None;
+    }
+    Some(alarm(
+        "address_not_local",
+        Warning,
+        format!("The node advertises {address}, which is not an address of its host"),
+        "Set `transport.advertise` to the address and port at which other nodes reach it, and \
+         restart it. Keep `node.name`.",
+    ))
+}
+
 pub(super) fn duplicate_cluster(node: &LocalNode) -> Option<Alarm> {
     let ClusterHandle::Core(core) = &node.cluster else {
         return None;
@@ -196,4 +221,33 @@ pub(super) fn connections(broker: &BrokerAdmin) -> Vec<Alarm> {
         ));
     }
     alarms
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_conf::Sources;
+
+    use super::*;
+
+    fn has_stale_address(host: &str, transport: &str) -> bool {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("quorate.toml");
+        let text = format!("[node]\nname = \"a@{host}\"\n[transport]\n{transport}\n");
+        std::fs::write(&file, text).unwrap();
+        let sources = Sources {
+            file: Some(file),
+            ..Sources::default()
+        };
+        stale_address(&quorate_conf::load(&sources).unwrap()).is_some()
+    }
+
+    #[test]
+    fn foreign_address_raises_an_alarm_unless_it_is_set_explicitly() {
+        assert!(has_stale_address("203.0.113.7", ""));
+        assert!(!has_stale_address(
+            "203.0.113.7",
+            "advertise = \"203.0.113.7:4370\""
+        ));
+        assert!(!has_stale_address("127.0.0.1", ""));
+    }
 }

@@ -156,6 +156,7 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
     alarms.extend(connectors::local_alarms(node));
     alarms.extend(node.files.refusals().into_iter().map(refused_file_alarm));
     alarms.extend(local_alarms::latency(&node.cluster));
+    alarms.extend(local_alarms::stale_address(&node.live_config.get()));
     alarms.extend(local_alarms::duplicate_cluster(node));
     alarms.extend(broker.into_iter().flat_map(local_alarms::connections));
     alarms.extend(broker.into_iter().flat_map(local_alarms::scans));
