@@ -21,6 +21,8 @@ const ADMIN_PORT: u16 = 18083;
 pub(super) struct Host {
     pub(super) name: NodeName,
     pub(super) zone: Option<Zone>,
+    /// Set if the host is no longer at the address in its name, which cannot change.
+    pub(super) moved_to: Option<String>,
 }
 
 impl FromStr for Host {
@@ -41,7 +43,11 @@ impl FromStr for Host {
         }
         let zone = zone.map(Zone::new).transpose();
         let zone = zone.map_err(|error| error.to_string())?;
-        Ok(Self { name, zone })
+        Ok(Self {
+            name,
+            zone,
+            moved_to: None,
+        })
     }
 }
 
@@ -55,12 +61,22 @@ impl std::fmt::Display for Host {
 }
 
 impl Host {
-    /// Returns the address on which the node listens. Fails unless this machine is the host.
-    pub(super) fn wildcard_address(&self) -> Result<IpAddr, Problem> {
-        let host = self.name.host();
+    pub(super) fn address(&self) -> &str {
+        self.moved_to.as_deref().unwrap_or(self.name.host())
+    }
+
+    /// Returns the address on which the node listens. Fails unless this machine is the host, or has
+    /// the address that its configuration advertises.
+    pub(super) fn wildcard_address(&self, advertised: Option<&str>) -> Result<IpAddr, Problem> {
+        let wildcard = advertised.and_then(|host| self.wildcard_for(host).ok());
+        wildcard.map_or_else(|| self.wildcard_for(self.address()), Ok)
+    }
+
+    fn wildcard_for(&self, host: &str) -> Result<IpAddr, Problem> {
         let refuse = |reason: String| {
             Problem::usage(format!("cannot set up {} here: {reason}", self.name)).with_hint(
-                "run the command on that host, or name the node after an address of this one",
+                "run the command on that host, or name a new node after an address of this one; if \
+                 the node has moved here, set transport.advertise, or invite it with --address",
             )
         };
         let addresses = (host, 0).to_socket_addrs();
@@ -78,12 +94,15 @@ impl Host {
     }
 
     pub(super) fn console_url(&self) -> String {
-        let host = self.name.host();
-        if host.contains(':') {
-            return format!("https://[{host}]:{ADMIN_PORT}");
-        }
-        format!("https://{host}:{ADMIN_PORT}")
+        format!("https://{}", with_port(self.address(), ADMIN_PORT))
     }
+}
+
+fn with_port(host: &str, port: u16) -> String {
+    if host.contains(':') {
+        return format!("[{host}]:{port}");
+    }
+    format!("{host}:{port}")
 }
 
 pub(super) struct NodeSettings {
@@ -155,6 +174,13 @@ static.seeds = {seeds}
             ));
         }
         let transport_port = CoreAddress::DEFAULT_PORT;
+        let advertise = match &self.host.moved_to {
+            Some(host) => format!(
+                "advertise = {}\n",
+                Value::from(with_port(host, transport_port))
+            ),
+            None => String::new(),
+        };
         let certificate =
             format!("cert = \"{CREDENTIALS}/server.pem\"\nkey = \"{CREDENTIALS}/server.key\"");
         text.push_str(&format!(
@@ -162,7 +188,7 @@ static.seeds = {seeds}
 # UDP between the nodes, which is always encrypted.
 [transport]
 bind = "{any}:{transport_port}"
-
+{advertise}
 # The console and the admin API.
 [admin]
 bind = "{any}:{ADMIN_PORT}"

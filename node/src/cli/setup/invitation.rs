@@ -26,6 +26,8 @@ pub(super) const INVITE_HINT: &str =
 pub(super) struct Invitation {
     /// `NAME@HOST[,ZONE]`
     pub(super) host: String,
+    /// See `Host::moved_to`.
+    pub(super) moved_to: Option<String>,
     pub(super) cluster_name: String,
     pub(super) cluster_id: String,
     /// The first is the core that wrote the invitation.
@@ -87,7 +89,9 @@ impl Invitation {
     }
 
     pub(super) fn host(&self) -> Result<Host, Problem> {
-        self.host.parse().map_err(|_| damaged())
+        let mut host: Host = self.host.parse().map_err(|_| damaged())?;
+        host.moved_to.clone_from(&self.moved_to);
+        Ok(host)
     }
 
     pub(super) const fn roles(&self) -> Roles {

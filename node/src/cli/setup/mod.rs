@@ -20,6 +20,7 @@ use quorate_admin::api::{
     AdminRole, ClusterStatus, Code, CreateTokenRequest, JoinRequest, NewOperator, Phase, Problem,
     Secret, StopVerdict, TokenRole,
 };
+use quorate_conf::HostPort;
 use quorate_core::{SystemClock, TimeSource};
 use quorate_model::access::UserName;
 use quorate_model::cluster::ClusterName;
@@ -54,6 +55,9 @@ pub(super) enum SetupCommand {
     Invite {
         #[command(flatten)]
         guests: Guests,
+        /// Present address of the one invited host, if it is not the one in its name
+        #[arg(long, value_name = "HOST", value_parser = parse_tls_name)]
+        address: Option<String>,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -159,7 +163,16 @@ pub(super) async fn run(
     let mut files = Files::new("/");
     match command {
         SetupCommand::Init(args) => init(&mut files, args, output).await,
-        SetupCommand::Invite { guests, json } => invite(&mut files, &guests, json, output).await,
+        SetupCommand::Invite {
+            mut guests,
+            address,
+            json,
+        } => {
+            if let Some(address) = address {
+                guests.set_address(address)?;
+            }
+            invite(&mut files, &guests, json, output).await
+        }
         SetupCommand::Join {
             invitation,
             certificate,
@@ -261,7 +274,9 @@ async fn init(files: &mut Files, mut args: InitArgs, output: &Output) -> Result<
     args.guests.check_distinct(&args.host.name)?;
     let given = args.certificate.read()?;
     let node = NodeSettings {
-        wildcard: args.host.wildcard_address()?,
+        wildcard: args
+            .host
+            .wildcard_address(plan::advertised_host(files)?.as_deref())?,
         host: args.host,
         roles: if args.guests.dedicated_cores {
             Roles::Core
@@ -375,6 +390,7 @@ async fn invite(
     if status.nodes.len() == 1 && client.list_operators().await?.is_empty() {
         plan::check_no_lost_cluster(files, status.cluster_id.as_deref())?;
     }
+    guests.check_addresses(&status)?;
     let invitations = write_invitations(files, &name, &status, guests).await?;
     if json {
         return output.json(&invitations);
@@ -390,7 +406,7 @@ async fn join(
 ) -> Result<(), Failure> {
     let host = invitation.host()?;
     let node = NodeSettings {
-        wildcard: host.wildcard_address()?,
+        wildcard: host.wildcard_address(plan::advertised_host(files)?.as_deref())?,
         host,
         roles: invitation.roles(),
         cluster_name: invitation.cluster_name.clone(),
@@ -470,12 +486,13 @@ async fn write_invitations(
     let invited_cores = guests.core.iter().map(|host| (host, TokenRole::Core));
     let replicants = guests.replicant.iter();
     let replicants = replicants.map(|host| (host, TokenRole::Replicant));
+    let advertised = plan::advertised_host(files)?;
     let mut written = Vec::new();
     for (host, role) in invited_cores.chain(replicants) {
         let mut tls = None;
         let mut own_certificate = " --cert FILE --key FILE";
         if files.has(CA_CERT)? {
-            tls = Some(plan::issue(files, &host.name)?);
+            tls = Some(plan::issue(files, &host.name, host.moved_to.as_deref())?);
             own_certificate = "";
         }
         let admission = match role {
@@ -484,6 +501,7 @@ async fn write_invitations(
         };
         let invitation = Invitation {
             host: host.to_string(),
+            moved_to: host.moved_to.clone(),
             cluster_name: status.cluster_name.clone(),
             cluster_id: status.cluster_id.clone().unwrap_or_default(),
             cores: cores.clone(),
@@ -495,8 +513,8 @@ async fn write_invitations(
         files.replace(&file, &invitation.to_text()?, Readers::Root);
         let command = format!(
             "ssh root@{} cat {file} | ssh root@{} quorate setup join -{own_certificate}",
-            this_node.host(),
-            host.name.host(),
+            advertised.as_deref().unwrap_or(this_node.host()),
+            host.address(),
         );
         written.push(WrittenInvitation {
             id: host.name.to_string(),
@@ -569,6 +587,34 @@ fn print_commands(invitations: &[WrittenInvitation], output: &Output) -> Result<
 }
 
 impl Guests {
+    fn set_address(&mut self, address: String) -> Result<(), Failure> {
+        let (([host], []) | ([], [host])) = (&mut self.core[..], &mut self.replicant[..]) else {
+            let hint = "pass --core NAME@HOST or --replicant NAME@HOST once";
+            return Err(Failure::usage("--address is for exactly one host", hint));
+        };
+        host.moved_to = Some(address);
+        Ok(())
+    }
+
+    /// Fails if a member seems to have moved. The operator must name its address: a member chooses
+    /// what it advertises, and could otherwise get a certificate for any name.
+    fn check_addresses(&self, status: &ClusterStatus) -> Result<(), Failure> {
+        let guests = self.core.iter().chain(&self.replicant);
+        for guest in guests.filter(|guest| guest.moved_to.is_none()) {
+            let mut members = status.nodes.iter();
+            let member = members.find(|member| member.name == guest.name.as_str());
+            let address = member.and_then(|member| member.address.parse::<HostPort>().ok());
+            if let Some(address) = address
+                && address.host() != guest.name.host()
+            {
+                let error = format!("{} advertises another address, {address}", guest.name);
+                let hint = "pass the host's present address as --address";
+                return Err(Failure::usage(error, hint));
+            }
+        }
+        Ok(())
+    }
+
     /// A host has one service, and so one node.
     fn check_distinct(&self, this_node: &NodeName) -> Result<(), Failure> {
         let mut hosts = BTreeSet::from([this_node.host()]);

@@ -5,6 +5,7 @@
 
 use data_encoding::HEXLOWER;
 use quorate_admin::api::{Code, Problem, Secret};
+use quorate_conf::HostPort;
 use quorate_model::cluster::node_name::NodeName;
 use ring::rand::{SecureRandom, SystemRandom};
 use toml::{Table, Value};
@@ -30,11 +31,12 @@ LoadCredential=replicant-secret:/etc/quorate/replicant-secret
 ";
 
 /// The keys that the command line decides. The operator may have edited any other.
-const IDENTIFYING_KEYS: [(&str, &str); 4] = [
+const IDENTIFYING_KEYS: [(&str, &str); 5] = [
     ("node", "name"),
     ("node", "roles"),
     ("node", "zone"),
     ("cluster", "name"),
+    ("transport", "advertise"),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,7 +124,10 @@ pub(super) fn renewal(
             files.add(CA_CERT, &tls.ca, Readers::Everyone)?;
             tls.server
         }
-        (None, None) if files.has(CA_CERT)? => issue(files, &name)?.server,
+        (None, None) if files.has(CA_CERT)? => {
+            let advertised = advertised_host(files)?;
+            issue(files, &name, advertised.as_deref())?.server
+        }
         (None, None) => return Err(needs_own_certificate()),
     };
     certificate.validate()?;
@@ -154,10 +159,23 @@ pub(super) fn configured_name(files: &Files) -> Result<NodeName, Problem> {
     }
 }
 
+/// The host in `transport.advertise`, if the configuration sets that.
+pub(super) fn advertised_host(files: &Files) -> Result<Option<String>, Problem> {
+    let config = read_config(files)?;
+    let address = lookup(&config, "transport", "advertise").and_then(Value::as_str);
+    let address = address.and_then(|address| address.parse::<HostPort>().ok());
+    Ok(address.map(|address| address.host().to_owned()))
+}
+
 /// Issues a certificate from the CA on this host.
-pub(super) fn issue(files: &Files, node: &NodeName) -> Result<IssuedCertificate, Problem> {
+pub(super) fn issue(
+    files: &Files,
+    node: &NodeName,
+    moved_to: Option<&str>,
+) -> Result<IssuedCertificate, Problem> {
     let names = files.read(TLS_NAMES)?.unwrap_or_default();
-    let names: Vec<&str> = names.split_whitespace().collect();
+    let mut names: Vec<&str> = names.split_whitespace().collect();
+    names.extend(moved_to.filter(|host| *host != node.host()));
     let server = authority(files)?.issue(node, &names)?;
     let ca = files.read(CA_CERT)?.unwrap_or_default();
     server.verify(&ca, node.host()).map_err(|problem| {
@@ -292,7 +310,14 @@ fn host_state(files: &Files, node: &NodeSettings) -> Result<HostState, Problem> 
         if lookup(&existing, section, key) != Some(value) {
             let error =
                 format!("this host is already set up, and its {section}.{key} is not {value}");
-            let hint = format!("repeat the original command, or edit {CONFIG}");
+            let hint = if key == "name" {
+                String::from(
+                    "the name cannot change, so repeat the original command; if only the address \
+                     has changed, invite the host under its old name, with --address",
+                )
+            } else {
+                format!("repeat the original command, or edit {CONFIG}")
+            };
             return Err(conflict(&error).with_hint(hint));
         }
     }
@@ -328,7 +353,7 @@ fn generate_certificate(files: &mut Files, node: &NodeName, names: &str) -> Resu
     if !names.is_empty() {
         files.add(TLS_NAMES, names, Readers::Everyone)?;
     }
-    let issued = issue(files, node)?;
+    let issued = issue(files, node, None)?;
     if let Some((chain, key)) = files.read(SERVER_CERT)?.zip(files.read(SERVER_KEY)?) {
         let key = Secret::new(key);
         let existing = ServerCertificate { chain, key };
@@ -422,11 +447,12 @@ mod tests {
     fn invitation_text(files: &Files, host: &str) -> String {
         let invitation = Invitation {
             host: host.to_owned(),
+            moved_to: None,
             cluster_name: String::from("quorate"),
             cluster_id: String::from("1"),
             cores: vec![String::from("a@10.0.0.1:4370")],
             replicant_secret: Secret::new(files.read(REPLICANT_SECRET).unwrap().unwrap()),
-            tls: Some(issue(files, &NodeName::new(host).unwrap()).unwrap()),
+            tls: Some(issue(files, &NodeName::new(host).unwrap(), None).unwrap()),
             admission: Admission::Replicant,
         };
         invitation.to_text().unwrap()
@@ -523,6 +549,21 @@ mod tests {
     }
 
     #[test]
+    fn moved_host_advertises_its_new_address_and_gets_a_certificate_for_it() {
+        let (_root, mut files) = installed_host();
+        let mut moved = node("a@10.0.0.1", Roles::Both);
+        moved.host.moved_to = Some(String::from("10.0.0.11"));
+        first_host(&mut files, &moved, None, &[]).unwrap();
+        renewal(&mut files, None, None).unwrap();
+        let certificate = ServerCertificate {
+            chain: files.read(SERVER_CERT).unwrap().unwrap(),
+            key: Secret::new(""),
+        };
+        let ca = files.read(CA_CERT).unwrap().unwrap();
+        certificate.verify(&ca, "10.0.0.11").unwrap();
+    }
+
+    #[test]
     fn foreign_data_settings_and_keys_are_not_replaced() {
         let data = format!("{SERVICE_DATA_DIR}/identity");
         for path in [data.as_str(), CONFIG, SERVER_KEY] {
@@ -603,7 +644,7 @@ mod tests {
         set_up_first(&mut files, "a@10.0.0.1").unwrap();
         let before = [SERVER_CERT, SERVER_KEY].map(|path| files.read(path).unwrap());
         let name = configured_name(&files).unwrap();
-        let given = issue(&files, &name).unwrap().server;
+        let given = issue(&files, &name, None).unwrap().server;
         // Repeating the command must not replace the copies.
         for _ in 0..2 {
             renewal(&mut files, Some(given.clone()), None).unwrap();
@@ -624,7 +665,7 @@ mod tests {
         let before = contents(&files);
         let name = configured_name(&files).unwrap();
         let mismatched = ServerCertificate {
-            chain: issue(&files, &name).unwrap().server.chain,
+            chain: issue(&files, &name, None).unwrap().server.chain,
             key: Secret::new(files.read(SERVER_KEY).unwrap().unwrap()),
         };
         let error = renewal(&mut files, Some(mismatched), None)
