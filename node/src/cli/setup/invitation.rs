@@ -19,6 +19,11 @@ use super::host::Host;
 
 /// Far more than an invitation or a certificate chain has.
 const MAX_INPUT_BYTES: u64 = 1 << 20;
+const MB: u64 = 1_000_000;
+/// The default of `sessions.min_free_disk`.
+const DEFAULT_RESERVE_BYTES: u64 = 500 * MB;
+/// For the cluster state and the first segments of the shards.
+const EMPTY_CORE_BYTES: u64 = 64 * MB;
 pub(super) const INVITE_HINT: &str =
     "create a new invitation on the first host: quorate setup invite";
 
@@ -32,6 +37,9 @@ pub(super) struct Invitation {
     pub(super) cluster_id: String,
     /// The first is the core that wrote the invitation.
     pub(super) cores: Vec<String>,
+    /// The size of the messages on the core that has the most, when the invitation was written.
+    #[serde(default)]
+    pub(super) stored_bytes: u64,
     pub(super) replicant_secret: Secret,
     /// `None` if the operator provides the certificates.
     pub(super) tls: Option<IssuedCertificate>,
@@ -103,6 +111,24 @@ impl Invitation {
             Admission::Core { .. } => Roles::Core,
             Admission::Replicant => Roles::Replicant,
         }
+    }
+
+    /// Fails if a new core could not hold its copy. It would vote, but soon store nothing.
+    pub(super) fn check_room(&self, free_bytes: u64) -> Result<(), Problem> {
+        // A core keeps at most a quarter of its disk in reserve.
+        let reserve = (self.stored_bytes / 3).min(DEFAULT_RESERVE_BYTES);
+        let needed = self.stored_bytes.saturating_add(reserve + EMPTY_CORE_BYTES);
+        if !self.roles().is_core() || free_bytes >= needed {
+            return Ok(());
+        }
+        let error = format!(
+            "a core of this cluster needs at least {} MB, but this host's data disk has {} MB \
+             free; nothing was changed",
+            needed.div_ceil(MB),
+            free_bytes / MB
+        );
+        let hint = "give it as large a disk as the other cores have, or invite it as a replicant";
+        Err(Problem::usage(error).with_hint(hint))
     }
 
     pub(super) fn has_expired(&self) -> bool {

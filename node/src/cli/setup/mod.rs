@@ -11,7 +11,7 @@ mod invitation;
 mod plan;
 pub(super) mod service;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -416,6 +416,11 @@ async fn join(
     if plan::invited_host(files, &node, given.as_ref(), &invitation)? == HostState::New {
         node.check_ports()?;
     }
+    if !files.has_entries(SERVICE_DATA_DIR)?
+        && let Some(free_bytes) = service::free_bytes()
+    {
+        invitation.check_room(free_bytes)?;
+    }
 
     files.write()?;
     service::start()?;
@@ -483,6 +488,11 @@ async fn write_invitations(
     let secret = files.read(REPLICANT_SECRET)?;
     let secret = secret.ok_or_else(|| Problem::usage(format!("{REPLICANT_SECRET} is missing")))?;
     let cores = core_addresses(status, &guests.core);
+    let stored_bytes = if guests.core.is_empty() {
+        0
+    } else {
+        fullest_core_bytes().await?
+    };
     let invited_cores = guests.core.iter().map(|host| (host, TokenRole::Core));
     let replicants = guests.replicant.iter();
     let replicants = replicants.map(|host| (host, TokenRole::Replicant));
@@ -505,6 +515,7 @@ async fn write_invitations(
             cluster_name: status.cluster_name.clone(),
             cluster_id: status.cluster_id.clone().unwrap_or_default(),
             cores: cores.clone(),
+            stored_bytes,
             replicant_secret: Secret::new(secret.as_str()),
             tls,
             admission,
@@ -524,6 +535,15 @@ async fn write_invitations(
     }
     files.write()?;
     Ok(written)
+}
+
+async fn fullest_core_bytes() -> Result<u64, Failure> {
+    let topology = service::client().topology().await?;
+    let mut by_core = BTreeMap::<&str, u64>::new();
+    for replica in topology.shards.iter().flat_map(|shard| &shard.replicas) {
+        *by_core.entry(replica.node.as_str()).or_default() += replica.bytes;
+    }
+    Ok(by_core.into_values().max().unwrap_or(0))
 }
 
 async fn admit_core(serves_clients: bool) -> Result<Admission, Failure> {

@@ -451,6 +451,7 @@ mod tests {
             cluster_name: String::from("quorate"),
             cluster_id: String::from("1"),
             cores: vec![String::from("a@10.0.0.1:4370")],
+            stored_bytes: 72_000_000,
             replicant_secret: Secret::new(files.read(REPLICANT_SECRET).unwrap().unwrap()),
             tls: Some(issue(files, &NodeName::new(host).unwrap(), None).unwrap()),
             admission: Admission::Replicant,
@@ -561,6 +562,27 @@ mod tests {
         };
         let ca = files.read(CA_CERT).unwrap().unwrap();
         certificate.verify(&ca, "10.0.0.11").unwrap();
+    }
+
+    fn core_invitation() -> Invitation {
+        let (_root, mut first) = installed_host();
+        set_up_first(&mut first, "a@10.0.0.1").unwrap();
+        let mut invitation = Invitation::parse(&invitation_text(&first, "b@10.0.0.2")).unwrap();
+        invitation.admission = Admission::Core {
+            serves_clients: true,
+            expires_ms: u64::MAX,
+            token: Secret::new(""),
+        };
+        invitation
+    }
+
+    #[test]
+    fn only_a_core_needs_room_for_the_stored_messages() {
+        let mut invitation = core_invitation();
+        assert!(invitation.check_room(100_000_000).is_err());
+        assert!(invitation.check_room(200_000_000).is_ok());
+        invitation.admission = Admission::Replicant;
+        assert!(invitation.check_room(30_000_000).is_ok());
     }
 
     #[test]

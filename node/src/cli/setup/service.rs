@@ -62,6 +62,16 @@ pub(in crate::cli) fn check_control() -> Result<(), Problem> {
     Ok(())
 }
 
+/// The free space of the disk that has or will have the data directory, if it reports its size.
+pub(super) fn free_bytes() -> Option<u64> {
+    // Before the first start, the link to a dynamic user's directory may be missing.
+    let private = Path::new("/var/lib/private/quorate").ancestors();
+    let public = [SERVICE_DATA_DIR, STATE_DIRECTORY].map(Path::new);
+    let mut paths = public.into_iter().chain(private);
+    let disk = paths.find_map(|path| rustix::fs::statvfs(path).ok())?;
+    (disk.f_blocks > 0).then_some(disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
 /// Leaves a running node as it is.
 pub(super) fn start() -> Result<(), Problem> {
     systemctl(&["daemon-reload"])?;
