@@ -586,6 +586,14 @@ mod tests {
     }
 
     #[test]
+    fn invited_core_forms_no_cluster_of_its_own_before_it_joins() {
+        let (_root, mut files) = installed_host();
+        let core = node("b@10.0.0.2", Roles::Both);
+        invited_host(&mut files, &core, None, &core_invitation()).unwrap();
+        assert!(files.has(CLUSTER_ID).unwrap());
+    }
+
+    #[test]
     fn foreign_data_settings_and_keys_are_not_replaced() {
         let data = format!("{SERVICE_DATA_DIR}/identity");
         for path in [data.as_str(), CONFIG, SERVER_KEY] {
