@@ -312,7 +312,7 @@ async fn start_role(
     let node = CoreNode::start(settings, platform, Arc::new(SystemClock), observer).await;
     let node = node.map_err(|error| problems::from_node_error(&error))?;
     if forms_no_cluster && node.phase() == Phase::Idle {
-        tracing::error!("{}", problems::LOST_DATA);
+        tracing::warn!("{}", problems::LOST_DATA);
     }
     Ok(ClusterHandle::Core(node))
 }

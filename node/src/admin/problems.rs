@@ -38,8 +38,9 @@ const PROMISED_HINT: &str = "start that node so that it forms the cluster; if it
 const REACHABLE_HINT: &str =
     "check that a core is running there and that its transport port (UDP) is reachable";
 /// Why a core without discovery is in no cluster.
-pub(crate) const LOST_DATA: &str = "this host has been in a cluster, and has lost its data; run \
-    `quorate setup invite` for it on another core, or restore a backup";
+pub(crate) const LOST_DATA: &str = "this host has not joined its cluster yet, or has lost its \
+    data; unless `quorate setup join` is running, run `quorate setup invite --core NAME@HOST` for \
+    it on another core, or restore a backup";
 const STATUS_HINT: &str = "check which nodes are up: quorate cluster status";
 pub(crate) const LEAVE_HINT: &str = "only if it is to move to another cluster: quorate node leave";
 pub(crate) const WIPE_HINT: &str = "add --wipe to discard this node's data";

@@ -21,7 +21,7 @@ pub(super) const OLD_SERVER_KEY: &str = "/etc/quorate/server.key.old";
 /// The names that every generated certificate has besides its host's, one per line.
 pub(super) const TLS_NAMES: &str = "/etc/quorate/tls-names";
 pub(super) const REPLICANT_SECRET: &str = "/etc/quorate/replicant-secret";
-/// The cluster in which `setup` last completed. It outlives the data, and so reveals its loss.
+/// The cluster that the host is in or is joining. It outlives the data, and so reveals its loss.
 /// The node looks for it too, in `has_cluster_record`.
 pub(super) const CLUSTER_ID: &str = "/etc/quorate/cluster-id";
 pub(super) const INVITATIONS: &str = "/etc/quorate/invitations";

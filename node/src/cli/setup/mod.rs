@@ -425,8 +425,8 @@ async fn join(
     files.write()?;
     service::start()?;
     if let Admission::Core { token, .. } = invitation.admission {
-        // Until it joins, the node is a cluster of its own. That has no users, so no client gets in.
-        // One that has lost its data stays without a cluster.
+        // With the record, the node stays without a cluster until it joins. If the operator has
+        // deleted that, it forms its own, which has no users, so no client gets in.
         let was_in_cluster = files.has(CLUSTER_ID)?;
         let client = service::client();
         let has_started = async || match client.status().await {
@@ -455,7 +455,7 @@ async fn join(
         }
     }
     service::wait_until_ready(output).await?;
-    // A core whose own join has failed is a cluster too, and admits replicants.
+    // A seed may have formed a cluster of its own, which admits replicants too.
     let status = service::client().status().await?;
     if status.cluster_id.as_ref() != Some(&invitation.cluster_id) {
         let error = "this node is in another cluster than the one that invited it";

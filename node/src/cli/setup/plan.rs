@@ -99,6 +99,10 @@ pub(super) fn invited_host(
         }
         (None, None) => return Err(needs_own_certificate()),
     }
+    // Without the record, a core starts as a cluster of one, which would admit replicants.
+    if state == HostState::New && node.roles.is_core() {
+        record_cluster(files, &invitation.cluster_id);
+    }
     configure(files, node, state)?;
     Ok(state)
 }
