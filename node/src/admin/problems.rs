@@ -208,7 +208,8 @@ pub(crate) fn from_query_error(error: &QueryError) -> Problem {
             problem(Code::NotAllowed).with_hint("start a rotation: quorate cluster rotate-ca")
         }
         QueryError::OldCaStillNeeded { .. } => problem(Code::TryAgain).with_hint(
-            "running cores renew their certificates within seconds; start any that are down",
+            "running nodes renew their certificates by themselves; start any that are down, or \
+             remove a lost one with `quorate cluster force-leave NAME`",
         ),
         QueryError::Rejected(Rejection::RotationInProgress) => {
             problem(Code::NotAllowed).with_hint("finish it: quorate cluster rotate-ca --finish")

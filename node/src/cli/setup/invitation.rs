@@ -24,8 +24,8 @@ const MB: u64 = 1_000_000;
 const DEFAULT_RESERVE_BYTES: u64 = 500 * MB;
 /// For the cluster state and the first segments of the shards.
 const EMPTY_CORE_BYTES: u64 = 64 * MB;
-pub(super) const INVITE_HINT: &str =
-    "create a new invitation on the first host: quorate setup invite";
+pub(super) const INVITE_HINT: &str = "create a new invitation on the first host: quorate setup invite --core NAME@HOST, or \
+     --replicant NAME@HOST";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Invitation {

@@ -227,7 +227,8 @@ fn authority(files: &Files) -> Result<Authority, Problem> {
     let key = files.read(CA_KEY)?.ok_or_else(|| {
         let error = format!("cannot issue a certificate: this host has no {CA_KEY}");
         Problem::new(Code::Configuration, error).with_hint(format!(
-            "run `quorate setup invite` on the first host, or copy its {CA_KEY} and {TLS_NAMES} here"
+            "run `quorate setup invite` with --core NAME@HOST or --replicant NAME@HOST on the first \
+             host, or copy its {CA_KEY} and {TLS_NAMES} here"
         ))
     })?;
     Authority::from_key(&key)
@@ -241,10 +242,10 @@ pub(super) fn check_no_lost_cluster(files: &Files, current: Option<&str>) -> Res
         return Ok(());
     }
     let hint = format!(
-        "if the cluster still runs, run `quorate setup invite` for this host on another core, \
-         which needs {CA_KEY} and {TLS_NAMES} if they exist; if it is lost, stop the service, move \
-         {SERVICE_DATA_DIR} away, run `quorate backup restore`, and repeat this command; to start \
-         an empty cluster instead, delete {CLUSTER_ID}"
+        "if the cluster still runs, run `quorate setup invite --core NAME@HOST` for this host on \
+         another core, which needs {CA_KEY} and {TLS_NAMES} if they exist; if it is lost, stop \
+         the service, move {SERVICE_DATA_DIR} away, run `quorate backup restore`, and repeat this \
+         command; to start an empty cluster instead, delete {CLUSTER_ID}"
     );
     Err(conflict("this host has been in a cluster, and has lost its data").with_hint(hint))
 }
