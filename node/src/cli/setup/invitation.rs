@@ -131,6 +131,14 @@ impl Invitation {
         Err(Problem::usage(error).with_hint(hint))
     }
 
+    pub(super) fn token_id(&self) -> Option<String> {
+        let Admission::Core { token, .. } = &self.admission else {
+            return None;
+        };
+        let token = token.expose().parse::<JoinToken>().ok()?;
+        Some(token.id.to_string())
+    }
+
     pub(super) fn has_expired(&self) -> bool {
         let now_ms = SystemClock.now().get();
         matches!(self.admission, Admission::Core { expires_ms, .. } if expires_ms <= now_ms)

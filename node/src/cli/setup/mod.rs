@@ -18,7 +18,7 @@ use clap::{Args, Subcommand};
 use quorate_admin::ClientError;
 use quorate_admin::api::{
     AdminRole, ClusterStatus, Code, CreateTokenRequest, JoinRequest, NewOperator, Phase, Problem,
-    Secret, StopVerdict, TokenRole,
+    Secret, StopVerdict, TokenRole, TokenState,
 };
 use quorate_conf::HostPort;
 use quorate_core::{SystemClock, TimeSource};
@@ -187,7 +187,15 @@ pub(super) async fn run(
         } => {
             let text = invitation.as_deref().map(read_input).transpose()?;
             let invitation = text.as_deref().map(Invitation::parse).transpose()?;
-            renew(&mut files, certificate.read()?, invitation, yes, output).await
+            let token = invitation.as_ref().and_then(Invitation::token_id);
+            renew(&mut files, certificate.read()?, invitation, yes, output).await?;
+            if let Some(id) = token
+                && revoke_if_unused(&id).await.is_err()
+            {
+                output.warning("the invitation's join token may still be valid");
+                output.hint(&format!("revoke it: quorate token revoke {id}"));
+            }
+            Ok(())
         }
     }
 }
@@ -544,6 +552,19 @@ async fn fullest_core_bytes() -> Result<u64, Failure> {
         *by_core.entry(replica.node.as_str()).or_default() += replica.bytes;
     }
     Ok(by_core.into_values().max().unwrap_or(0))
+}
+
+/// A core's invitation has a token even if it is only used for a renewal.
+async fn revoke_if_unused(id: &str) -> Result<(), Failure> {
+    let client = service::client();
+    let tokens = client.list_tokens().await?;
+    if tokens
+        .iter()
+        .any(|token| token.id == id && token.state == TokenState::Valid)
+    {
+        client.revoke_token(id).await?;
+    }
+    Ok(())
 }
 
 async fn admit_core(serves_clients: bool) -> Result<Admission, Failure> {
