@@ -11,6 +11,7 @@ use quorate_admin::api::{
 use quorate_admin::{JsonBody, PathParam};
 use quorate_core::CoreNode;
 use quorate_model::cluster::clock::ClockOffset;
+use quorate_model::cluster::event::{Event, EventKind};
 use quorate_model::cluster::token::{Token, TokenRole};
 use quorate_model::ids::{NodeId, Timestamp, TokenId};
 use quorate_model::state::ClusterState;
@@ -72,7 +73,7 @@ async fn list_tokens(
     consistency: Consistency,
 ) -> Result<Json<Vec<TokenInfo>>, Problem> {
     let core = node.core()?;
-    let (now, tokens) = match consistency {
+    let (now, mut tokens): (_, Vec<(TokenId, Token)>) = match consistency {
         Consistency::Linearizable => core
             .tokens()
             .await
@@ -90,6 +91,15 @@ async fn list_tokens(
             )
         }
     };
+    let shorten = |state: &ClusterState| {
+        for (_, token) in &mut tokens {
+            let events = state.events().map(|(_, event)| event);
+            if let Some(end) = end_of_its_ca(token.created, events) {
+                token.expires = token.expires.min(end);
+            }
+        }
+    };
+    node.read_with(Consistency::Stale, shorten).await?;
     let offset = node.cluster.clock_offset();
     let tokens = tokens
         .iter()
@@ -123,6 +133,19 @@ async fn revoke_token(
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// A token names the CA of its time, so it ends with the first rotation that began after it.
+fn end_of_its_ca<'a>(
+    created: Timestamp,
+    mut events: impl Iterator<Item = &'a Event>,
+) -> Option<Timestamp> {
+    events.find(|event| {
+        event.time > created
+            && matches!(event.kind, EventKind::AuthorityAdded { serial } if serial > 1)
+    })?;
+    let removal = events.find(|event| matches!(event.kind, EventKind::AuthorityRemoved { .. }))?;
+    Some(removal.time)
+}
+
 fn token_info(
     core: &CoreNode,
     now: Timestamp,
@@ -147,5 +170,28 @@ fn token_info(
         } else {
             TokenState::Valid
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_ends_when_a_later_ca_rotation_finishes() {
+        let event = |time, kind| Event {
+            time: Timestamp::new(time),
+            requested_by: None,
+            kind,
+        };
+        let events = [
+            event(10, EventKind::AuthorityAdded { serial: 2 }),
+            event(20, EventKind::AuthorityRemoved { serial: 1 }),
+            event(30, EventKind::AuthorityAdded { serial: 3 }),
+        ];
+        let end = |created| end_of_its_ca(Timestamp::new(created), events.iter());
+        assert_eq!(end(5), Some(Timestamp::new(20)));
+        assert_eq!(end(15), None);
+        assert_eq!(end(25), None);
     }
 }
