@@ -209,7 +209,9 @@ fn check_no_shared_names(files: &Files, this_node: &NodeName, ca: &str) -> Resul
         return Ok(());
     }
     // `Authority::issue` puts the host first.
-    let shared = Vec::from_iter(own.names()?.into_iter().skip(1));
+    let mut shared = Vec::from_iter(own.names()?.into_iter().skip(1));
+    let moved_to = advertised_host(files)?;
+    shared.retain(|name| Some(name) != moved_to.as_ref());
     if shared.is_empty() {
         return Ok(());
     }
@@ -649,11 +651,11 @@ mod tests {
         set_up_first(&mut files, "a@10.0.0.1").unwrap();
         fs::remove_file(root.path().join(TLS_NAMES.trim_start_matches('/'))).unwrap();
         let guest = NodeName::new("b@10.0.0.2").unwrap();
-        let error = issue(&files, &guest).err().unwrap().error;
+        let error = issue(&files, &guest, None).err().unwrap().error;
         assert!(error.contains("mqtt.example.com"), "{error}");
 
         files.replace(TLS_NAMES, "", Readers::Everyone);
-        assert!(issue(&files, &guest).is_ok());
+        assert!(issue(&files, &guest, None).is_ok());
     }
 
     #[test]
