@@ -114,16 +114,20 @@ pub(super) async fn run(
         let _ = reactor_released.await;
         sleep(FLUSH_TIMEOUT).await;
     });
+    let mut has_handled_eviction = false;
     loop {
         tokio::select! {
             () = &mut downlink => break,
             () = &mut flush_deadline => break,
             Some(result) = tasks.join_next() => propagate_panic(result),
-            () = bridge.account.wait_for_eviction(), if !tasks.is_empty() => {
+            () = bridge.account.wait_for_eviction(), if !has_handled_eviction => {
+                has_handled_eviction = true;
                 connection.close(VarInt::from_u32(0), b"mqtt.max_partial_packet_bytes exceeded");
                 // Under backpressure, the tasks would keep their buffers.
                 tasks.shutdown().await;
-                bridge.uplink.lock().await.shutdown().await;
+                // Waiting for the lock here would deadlock if `downlink` is ahead in its queue,
+                // because only this loop polls `downlink`.
+                tasks.spawn(shut_down_uplink(Arc::clone(&bridge)));
             }
         }
     }
@@ -131,6 +135,10 @@ pub(super) async fn run(
     let reason = bridge.violation.get().map_or("", String::as_str);
     connection.close(VarInt::from_u32(0), reason.as_bytes());
     tasks.shutdown().await;
+}
+
+async fn shut_down_uplink(bridge: Arc<Bridge>) {
+    bridge.uplink.lock().await.shutdown().await;
 }
 
 /// Once the client is connected, accepts its data streams and runs a task for each.
