@@ -264,6 +264,22 @@ test('a source is created, edited, paused and deleted', async (tab) => {
   await tab.sees('No sources');
 });
 
+test('deleting a source that has dead letters warns of its session too', async (tab) => {
+  await create('source', 'feed', `mqtt://${CLOSED_PORT}`);
+  await waitUntil(async () => (await cluster.get('sources/feed')).stats);
+  const source = await cluster.get('sources/feed');
+  source.stats.dead_letters = 1;
+  await tab.page.route('**/sources/feed', (route) =>
+    route.request().method() === 'GET' ? route.fulfill({ json: source }) : route.fallback(),
+  );
+  await open(tab, 'source?name=feed');
+  await tab.button('Delete').click();
+  await tab.submit(tab.dialog, {}, 'Delete');
+  await tab.sees(/gives up its session/, tab.dialog);
+  await tab.submit(tab.dialog, { 'Accept the loss': true }, 'Delete');
+  await tab.sees('No sources');
+});
+
 test('a viewer can browse, but is offered no changes', async (tab) => {
   await createRejectedSink('mail');
   await create('source', 'inbox', `mqtt://${CLOSED_PORT}`);
