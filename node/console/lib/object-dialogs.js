@@ -178,6 +178,8 @@ export function editObject(object) {
 export function deleteObject(object) {
   const { kind, name, stats } = object;
   const isEmpty = stats?.messages === 0 && stats.dead_letters === 0;
+  // Only the node's refusal says what a source leaves unread upstream.
+  const statesWholeLoss = !isEmpty && kind !== 'source';
   confirmDialog({
     title: `Delete ${kind}`,
     text: [
@@ -187,8 +189,7 @@ export function deleteObject(object) {
       isEmpty ? 'It holds no messages.' : describeLoss(object),
     ],
     action: 'Delete',
-    // Unless the object was empty, the text has already stated the loss.
-    submit: (_, force) => api.delete(objectPath(object), { force: force || !isEmpty }),
+    submit: (_, force) => api.delete(objectPath(object), { force: force || statesWholeLoss }),
     done() {
       toast(`${capitalise(kind)} deleted`);
       location.hash = href(`/${kind}s`);
