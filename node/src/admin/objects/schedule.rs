@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quorate_admin::api::{ChangeAction, Problem};
 use quorate_model::ids::TenantId;
-use quorate_model::limits::{CommandLimit, Exceeded};
+use quorate_model::limits::CommandLimit;
 use quorate_model::object::{
     Catalog, CatalogCommand, CatalogRejection, MAX_CONNECTORS, MAX_OBJECTS, MAX_SINKS_PER_STREAM,
     Object, ObjectName,
 };
+use quorate_model::quota::Exceeded;
 use quorate_model::state::reply::Rejection;
 
 use super::declarations::Change;
