@@ -273,7 +273,8 @@ fn disconnect(cause: DisconnectCause) -> Finding {
         DisconnectCause::PacketTooLarge => (
             Critical,
             "It was disconnected because a packet was too large",
-            "Send smaller messages, or raise `mqtt.max_packet_size`.",
+            "Send smaller messages, or raise `mqtt.max_packet_size` and, for WebSocket, the \
+             listener's `max_message_size`.",
         ),
         DisconnectCause::QuotaExceeded => (
             Critical,
