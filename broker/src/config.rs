@@ -141,6 +141,15 @@ impl BrokerConfig {
         MIN_SESSIONS.max(by_memory as usize)
     }
 
+    /// What one QUIC listener may hold in partial packets. Shedding under memory pressure cannot see
+    /// those buffers, so they get only a small part of the memory, but room for two packets.
+    pub(crate) fn quic_partial_packet_bytes(&self) -> u64 {
+        const MEMORY_PARTS: u64 = 16;
+        let part = self.memory_limit.unwrap_or(u64::MAX) / MEMORY_PARTS;
+        let by_memory = part.max(2 * self.mqtt.max_packet_size.bytes());
+        by_memory.min(self.mqtt.max_partial_packet_bytes.bytes())
+    }
+
     /// 0 if nothing is to linger.
     pub(crate) fn batch_interval_ms(&self) -> u64 {
         let interval = self.broker.batch_interval;
@@ -229,6 +238,18 @@ mod tests {
     #[test]
     fn default_limits_match_those_of_the_mqtt_crate() {
         assert_eq!(limits(&MqttConfig::default()), Limits::default());
+    }
+
+    #[test]
+    fn partial_packets_of_a_quic_listener_get_a_small_part_of_the_memory() {
+        let limits = [None, Some(1 << 40), Some(512 << 20), Some(1 << 20)].map(|memory_limit| {
+            let config = BrokerConfig {
+                memory_limit,
+                ..BrokerConfig::default()
+            };
+            config.quic_partial_packet_bytes()
+        });
+        assert_eq!(limits, [1 << 30, 1 << 30, 32 << 20, 2 << 20]);
     }
 
     #[test]

@@ -49,7 +49,7 @@ impl QuicHost for BrokerQuicHost {
     }
 
     fn max_partial_packet_bytes(&self) -> usize {
-        self.shared.config.mqtt.max_partial_packet_bytes.bytes() as usize
+        self.shared.config.quic_partial_packet_bytes() as usize
     }
 
     fn hash_seed(&self) -> u64 {
