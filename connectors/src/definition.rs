@@ -282,7 +282,11 @@ mod tests {
 
     #[test]
     fn values_that_0_3_refuses_need_a_finalized_upgrade() {
-        for url in ["mqtt://a?max_inflight=1025", "kafka://a/t?sasl=OAuthBearer"] {
+        for url in [
+            "mqtt://a?max_inflight=1025",
+            "mqtt://a?pass_clears=true",
+            "kafka://a/t?sasl=OAuthBearer",
+        ] {
             let spec = draft(url).unwrap();
             assert!(check_version(&spec, 3).is_err(), "{url}");
             assert_eq!(check_version(&spec, 4), Ok(()));

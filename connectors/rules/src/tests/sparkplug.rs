@@ -85,6 +85,18 @@ fn birth_gives_data_messages_their_names_and_types() {
     }
 }
 
+#[test]
+fn invalid_string_is_reported_with_the_position_of_its_metric() {
+    let mut latin_1 = Vec::new();
+    put_bytes(15, b"\xb0C", &mut latin_1);
+    let mut payload = metric("valid", &[]);
+    put_bytes(2, &latin_1, &mut payload);
+    assert_contains(
+        &run("m.value AS x", &payload, None),
+        "`metrics`[2]: `string_value`: a string is not UTF-8",
+    );
+}
+
 fn envelope(body: &[u8]) -> Vec<u8> {
     let mut payload = metric("algorithm", &[]);
     put_bytes(4, b"SPBV1.0_COMPRESSED", &mut payload);

@@ -345,6 +345,12 @@ mod tests {
     }
 
     #[test]
+    fn fields_with_one_name_are_refused() {
+        let reason = line(r#"{"a_b":1,"c":3,"a":{"b":2}}"#).unwrap_err();
+        assert_eq!(reason, r#"two fields are named "a_b""#);
+    }
+
+    #[test]
     fn precision_must_be_nanoseconds() {
         assert!(check_precision("/write?db=iot&precision=ns").is_ok());
         assert!(check_precision("/write?db=iot&precision=ms").is_err());

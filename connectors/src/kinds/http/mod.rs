@@ -518,9 +518,41 @@ fn requested_pause(headers: &HeaderMap) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use quorate_model::object::{ConnectorSpec, Options};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
 
     use super::*;
     use crate::settings::Context;
+    use crate::sockets::Sockets;
+    use crate::tenancy::Tenancy;
+
+    #[tokio::test]
+    async fn long_objection_of_influxdb_still_blames_the_point() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let spec = ConnectorSpec {
+            url: format!("http://{}/", listener.local_addr().unwrap()),
+            ..ConnectorSpec::default()
+        };
+        let server = tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = Vec::new();
+            while !request.ends_with(b"\r\n\r\n") {
+                assert_ne!(stream.read_buf(&mut request).await.unwrap(), 0);
+            }
+            let body = format!("unable to parse '{}'", "x".repeat(MAX_RESPONSE_BYTES));
+            let length = body.len();
+            let response =
+                format!("HTTP/1.1 400 Bad Request\r\ncontent-length: {length}\r\n\r\n{body}");
+            // The sink may close the connection before the end.
+            let _ = stream.write_all(response.as_bytes()).await;
+        });
+        let context = Context::for_connection_test(Tenancy::of_default(), Sockets::new(8));
+        let settings = Settings::new(&spec, &Options::default(), &[], context).unwrap();
+        let sink = HttpSink::new(&settings).unwrap();
+        let error = sink.deliver(Request::new(Bytes::new())).await.unwrap_err();
+        assert_eq!(influxdb::classify(error).fault, Fault::Invalid);
+        server.await.unwrap();
+    }
 
     #[test]
     fn overload_without_retry_after_asks_for_a_pace() {

@@ -295,7 +295,34 @@ impl RepublishSink<'_> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::object::{ConnectorSpec, Options};
+
     use super::*;
+    use crate::settings::Context;
+
+    #[test]
+    fn bridge_passes_clears_only_on_request() {
+        let on = ("pass_clears", "true");
+        for (options, expected) in [
+            (vec![], false),
+            (vec![on], true),
+            (vec![on, ("topic_template", "x/${topic}")], true),
+            (vec![on, ("topic_template", "x/${a}")], false),
+            (vec![on, ("retain", "false")], false),
+        ] {
+            let mut spec = ConnectorSpec {
+                url: String::from("mqtt://server.test"),
+                sql: Some(r#"SELECT topic, payload.a AS a FROM "t""#.into()),
+                ..ConnectorSpec::default()
+            };
+            for &(name, value) in &options {
+                spec.options.set(name, value);
+            }
+            let settings =
+                Settings::new(&spec, &Options::default(), &[], Context::offline()).unwrap();
+            assert_eq!(passes_clears(&settings), expected, "{options:?}");
+        }
+    }
 
     #[test]
     fn constant_topic_must_be_able_to_take_a_message() {
