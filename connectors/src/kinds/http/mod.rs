@@ -14,7 +14,7 @@ use quorate_model::stable_hash::stable_hash;
 use quorate_outbound::{HttpClient, HttpError, Proxies};
 use quorate_rules::{Escape, Template, Value};
 use ring::hmac;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use self::connections::Connections;
 use self::influxdb::{INTEGERS, LineProtocol, MEASUREMENT, TAGS};
@@ -365,12 +365,7 @@ impl HttpSink {
         let reservation = self.connections.reserve().await?;
         let response = reservation.client().send(request).await;
         let (head, body) = response.map_err(classify_error)?.into_parts();
-        let mut response = Response::from_parts(head, Bytes::new());
-        if let Ok(Ok(body)) =
-            timeout(RESPONSE_BODY_TIMEOUT, body.read_all(MAX_RESPONSE_BYTES)).await
-        {
-            *response.body_mut() = body;
-        }
+        let response = Response::from_parts(head, read_start(body).await);
         self.interpret(&response)
     }
 
@@ -466,6 +461,23 @@ impl HttpSink {
             may_be_partial: false,
         })
     }
+}
+
+/// Truncates a long body. An error can repeat a whole message, and its start still tells what is at
+/// fault.
+async fn read_start(mut body: quorate_outbound::Body) -> Bytes {
+    let deadline = Instant::now() + RESPONSE_BODY_TIMEOUT;
+    let mut bytes = Vec::new();
+    while bytes.len() <= MAX_RESPONSE_BYTES {
+        match timeout_at(deadline, body.chunk()).await {
+            Ok(Ok(Some(chunk))) => bytes.extend_from_slice(&chunk),
+            Ok(Ok(None)) => break,
+            // It may end within a secret, which could then not be masked.
+            Ok(Err(_)) | Err(_) => return Bytes::new(),
+        }
+    }
+    bytes.truncate(MAX_RESPONSE_BYTES);
+    Bytes::from(bytes)
 }
 
 fn classify_error(error: HttpError) -> SendError {
