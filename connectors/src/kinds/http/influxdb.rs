@@ -1,5 +1,6 @@
 //! Encodes a rule's output as a point in InfluxDB's line protocol.
 
+use std::collections::HashSet;
 use std::fmt::Write;
 
 use quorate_rules::{Escape, Rule, TENANT_FIELD, Template, UnixTime, Value};
@@ -146,8 +147,20 @@ impl LineProtocol {
                 flatten(name.to_string(), value, &mut fields)?;
             }
         }
+        check_distinct(&fields)?;
         Ok(fields)
     }
+}
+
+/// InfluxDB would silently keep only the last of two fields with one name.
+fn check_distinct(fields: &[Field<'_>]) -> Result<(), String> {
+    let mut names = HashSet::with_capacity(fields.len());
+    for (name, _) in fields {
+        if !names.insert(name) {
+            return Err(format!("two fields are named {name:?}"));
+        }
+    }
+    Ok(())
 }
 
 /// A field has one type in all series of its measurement, so each type needs its own.
