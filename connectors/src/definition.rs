@@ -101,6 +101,8 @@ pub fn check_version(draft: &ObjectSpec, cluster_version: u16) -> Result<(), Inv
         "`sparkplug_seq`"
     } else if connector.options.get(ALLOW_V1_CERTIFICATES.name).is_some() {
         "`allow_v1_certificates`"
+    } else if connector.options.get("pass_clears").is_some() {
+        "`pass_clears`"
     } else if connector.url.starts_with("http") && exceeds("concurrency", 256) {
         "`concurrency` above 256"
     } else if exceeds("max_inflight", 1_024) {

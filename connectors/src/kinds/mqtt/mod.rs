@@ -68,6 +68,11 @@ const PIPELINE: OptionSpec = OptionSpec::new(
     "Never wait for a publisher's previous PUBACK, although a refusal can then break the order",
 )
 .switch("false");
+const PASS_CLEARS: OptionSpec = OptionSpec::new(
+    "pass_clears",
+    "Send an empty retained message as it is, whatever the rule and the body are",
+)
+.switch("false");
 const SESSION_EXPIRY: OptionSpec = OptionSpec::new(
     "session_expiry",
     "How long the other broker keeps messages for a disconnected source",
@@ -89,6 +94,7 @@ pub(super) const SINK: Kind = Kind {
         RETAIN,
         MAX_INFLIGHT,
         PIPELINE,
+        PASS_CLEARS,
         LOOP_GUARD,
         BRIDGE_USERS,
     ],

@@ -13,7 +13,7 @@ use super::attribution::attribute;
 use super::link::{Outgoing, seconds_until};
 use super::retained::RetainedOrder;
 use super::sink::{Destination, Shape, keeps_retain};
-use super::{BODY, RETAIN, TOPIC};
+use super::{BODY, PASS_CLEARS, RETAIN, TOPIC};
 use crate::contract::{
     Attempt, Delivery, Encoded, Fault, Incoming, IncomingMessage, Kind, Limits, Open, OpenedSink,
     Order, Outcome, SendError, Sending, Sink, Unavailable, encode_all,
@@ -109,12 +109,18 @@ fn problem_of_topic(topic: &str) -> Option<&'static str> {
 
 /// Whether a sink republishes the clearing of a retained message as such, whatever its rule and
 /// body would make of an empty payload. That takes a topic which does not depend on the payload.
+/// A bridge must opt in, because the other broker's subscribers may expect only the rule's format.
 pub(crate) fn passes_clears(edition: &Settings) -> bool {
-    if edition.url.to_string() != REPUBLISH_URL || !matches!(keeps_retain(edition), Ok(true)) {
+    let is_republishing = edition.url.to_string() == REPUBLISH_URL;
+    let is_wanted = is_republishing || matches!(edition.is_on(PASS_CLEARS), Ok(true));
+    if !is_wanted || !matches!(keeps_retain(edition), Ok(true)) {
         return false;
     }
-    let Ok(Some(topic)) = edition.template(TOPIC, Escape::Topic) else {
-        return false;
+    let topic = match edition.template(TOPIC, Escape::Topic) {
+        Ok(Some(topic)) => topic,
+        // A bridge then keeps the message's topic, but a clear is no Sparkplug certificate.
+        Ok(None) => return !is_republishing,
+        Err(_) => return false,
     };
     let mut columns = edition.rule.iter().flat_map(Rule::payload_columns);
     !topic.uses("payload") && !columns.any(|column| topic.uses(column))

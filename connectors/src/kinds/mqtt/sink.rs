@@ -11,8 +11,8 @@ use quorate_rules::{Escape, TENANT_FIELD, Template};
 
 use super::link::{Link, MAX_REQUESTS, Outgoing, Peer, stopped};
 use super::{
-    BODY, Bridge, LOCAL_PREFIX, MAX_INFLIGHT, PIPELINE, REMOTE_PREFIX, RETAIN, TOPIC, history_of,
-    replace_prefix, with_properties,
+    BODY, Bridge, LOCAL_PREFIX, MAX_INFLIGHT, PASS_CLEARS, PIPELINE, REMOTE_PREFIX, RETAIN, TOPIC,
+    history_of, replace_prefix, with_properties,
 };
 use crate::contract::{
     Attempt, Delivery, Fault, Limits, MESSAGE_ID, OpenedSink, Order, Outcome, SendError, Sending,
@@ -70,6 +70,9 @@ pub(super) fn keeps_retain(settings: &Settings) -> Result<bool, InvalidSetting> 
 pub(super) fn open_sink(settings: &Settings) -> OpenedSink<'_> {
     let mut bridge = Bridge::new(settings)?;
     bridge.keeps_retain = keeps_retain(settings)?;
+    if settings.is_on(PASS_CLEARS)? && !settings.is_on(RETAIN)? {
+        return Err(PASS_CLEARS.invalid("it needs `retain`"));
+    }
     let shapes = settings.per_edition(Shape::new)?;
     if !bridge.dialer.version.is_v5() && shapes[settings.current_edition()].hides_tenant() {
         return Err(TOPIC.invalid(
