@@ -123,7 +123,7 @@ impl<'a> Decoder<'_, 'a> {
             has_map |= field.label == Label::Map;
             let slot = self.slot(message, field, entries)?;
             self.store(field, wire, slot)
-                .map_err(|error| error.within(&quote(&field.name)))?;
+                .map_err(|error| error.within(&location(field, slot)))?;
         }
         if has_map {
             self.sort_maps(message, entries)?;
@@ -232,6 +232,15 @@ impl<'a> Decoder<'_, 'a> {
 
 fn zigzag(bits: u64) -> i64 {
     (bits >> 1) as i64 ^ -((bits & 1) as i64)
+}
+
+/// Names a field that could not be stored in `slot`, with the position of a repeated message.
+fn location(field: &Field, slot: &Value<'_>) -> String {
+    let name = quote(&field.name);
+    match (field.kind, slot) {
+        (Kind::Message(_), Value::Array(items)) => format!("{name}[{}]", items.len() + 1),
+        _ => name,
+    }
 }
 
 fn wrong_type() -> EvalError {

@@ -125,7 +125,7 @@ fn malformed_payloads_name_the_field() {
     let bad_text = field(3, &field(1, &[0xff]));
     assert_eq!(
         decode("Batch", &bad_text),
-        "`readings`: `sensor`: a string is not UTF-8"
+        "`readings`[1]: `sensor`: a string is not UTF-8"
     );
 }
 
