@@ -171,6 +171,8 @@ def check_failed_jobs_and_retention(operator, core, s3):
     assert operator.run_job().returncode == 0
     notes, previous, newest = s3.list(REMOTE)
     assert notes == "notes" and stored == [expired, previous] and newest not in stored
+    # The page's listing has one backup.
+    s3.rclone("deletefile", f"{REMOTE}/{previous}")
 
 
 def check_bad_restores(core, directory):
