@@ -34,6 +34,9 @@ use crate::util::ids::{LogGeneration, PendingAckId};
 
 /// Ordinary corrections set a node's estimate of cluster time back by less than this.
 const MAX_CLOCK_JITTER_MS: u64 = 100;
+/// Added to each delay. This node's estimate of cluster time can be behind by the round trips to the
+/// leader, and the message would be early by as much.
+const CLOCK_LAG_MS: u64 = 25;
 
 /// The partitions that a message is to be stored in.
 #[derive(Default)]
@@ -94,7 +97,10 @@ impl PublishHandler<'_> {
             .control
             .view(&mut |view| wall_time = view.clock_offset().to_wall(now));
         match DelayedTopic::parse(topic, wall_time) {
-            Ok(delayed) => Ok((delayed.topic, Some(now.plus_millis(delayed.delay_ms)))),
+            Ok(delayed) => {
+                let due = now.plus_millis(delayed.delay_ms + CLOCK_LAG_MS);
+                Ok((delayed.topic, Some(due)))
+            }
             Err(error) => {
                 if self
                     .shared
