@@ -81,15 +81,17 @@ const METRICS: Layout = Layout {
 /// A domain has its base type's length, so a column is described by that base type, and the
 /// assignment checks the domain. `layers` unwraps each column's domains and arrays. An array of a
 /// domain over an array has no such equivalent and keeps its type, whose input function rejects
-/// long values.
-pub(super) const DESCRIBE: &str = "WITH RECURSIVE layers (number, layer, arrays) AS (
+/// long values. `parts` is planned first, because its error for an invalid name is the clearest.
+pub(super) const DESCRIBE: &str = "WITH RECURSIVE
+    parts AS MATERIALIZED (SELECT part FROM unnest(parse_ident($1)) part),
+    layers (number, layer, arrays) AS (
     SELECT attnum, atttypid, 0 FROM pg_attribute WHERE attrelid = to_regclass($1) AND attnum > 0
     UNION ALL SELECT number, wrapped.oid, arrays + (wrapper.typtype <> 'd')::int
     FROM layers JOIN pg_type wrapper ON wrapper.oid = layer JOIN pg_type wrapped
     ON wrapped.oid = CASE wrapper.typtype WHEN 'd' THEN wrapper.typbasetype ELSE wrapper.typelem END
     WHERE wrapper.typtype = 'd' OR wrapped.typarray = wrapper.oid)
 SELECT json_build_object(
-    'table', (SELECT string_agg(quote_ident(part), '.') FROM unnest(parse_ident($1)) part),
+    'table', (SELECT string_agg(quote_ident(part), '.') FROM parts),
     'exists', to_regclass($1) IS NOT NULL,
     'has_row_security', row_security_active(to_regclass($1)::oid) IS TRUE,
     'has_plpgsql', EXISTS (
