@@ -429,7 +429,7 @@ fn find_special_file(config: &Config) -> Option<&Path> {
 }
 
 fn disconnects(state: &State, config: &Config) -> Vec<String> {
-    // Such a configuration is refused.
+    // A configuration that names a pipe or device is refused, and reading it might never end.
     if find_special_file(config).is_some() {
         return Vec::new();
     }

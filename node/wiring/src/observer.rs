@@ -257,7 +257,7 @@ impl Fence {
         let mut operation = node.watch_operation();
         loop {
             operation.mark_unchanged();
-            // The join would discard further messages, of which the operator has not been told.
+            // Stop serving: a pending `join --wipe` would discard what the broker acknowledges now.
             if node.is_joining_with_wipe() {
                 self.peers.set_lease(ServingLease::Expired);
                 tokio::time::sleep(LEASE_CHECK_INTERVAL).await;

@@ -126,7 +126,7 @@ fn drain_closes_all_connections_gracefully() {
     drain_thread.join().unwrap();
 }
 
-/// Other systems have only one loopback address.
+/// The client migrates to a second loopback address, which only Linux has by default.
 #[cfg(target_os = "linux")]
 #[test]
 fn ban_disconnects_a_client_that_has_migrated_to_its_address() {
