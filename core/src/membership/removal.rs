@@ -7,8 +7,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use quorate_model::cluster::member::Member;
 use quorate_model::cluster::node_name::NodeName;
-use quorate_model::cluster::rules::{LeaveRefusal, VoterHealth, check_force_leave, check_leave};
+use quorate_model::cluster::rules::{
+    LeaveRefusal, VoterHealth, check_force_leave, check_leave, check_room_to_leave,
+};
 use quorate_model::ids::NodeId;
+use quorate_model::message_log::LogAlarm;
 use quorate_model::protocol::control::{ControlRefusal, ControlResponse};
 use quorate_model::state::command::Command;
 
@@ -26,8 +29,9 @@ pub(crate) struct RemovalService {
 }
 
 impl RemovalService {
-    /// Starts the voluntary removal of `node`, unless that would lose the quorum. The leader cannot
-    /// remove itself: it is told to transfer leadership first.
+    /// Starts the voluntary removal of `node`, unless that would lose the quorum or leave its
+    /// messages to a full disk. The leader cannot remove itself: it is told to transfer leadership
+    /// first.
     pub(crate) async fn leave(&self, node: NodeId) -> Result<ControlResponse, ControlRefusal> {
         let voter_health = self.voter_health().await?;
         let Some(member) = self.find_member(|member| member.id == node).await? else {
@@ -38,6 +42,11 @@ impl RemovalService {
             return Ok(ControlResponse::Leaving);
         }
         check_leave(&voter_health, node).map_err(not_allowed)?;
+        let room = self.peers.core().read_local(|state| {
+            let is_full = |voter| state.view().has_alarm(&LogAlarm::FullDisk(voter));
+            check_room_to_leave(&voter_health.voters, node, is_full)
+        });
+        room.map_err(not_allowed)?;
         if node == self.peers.core().node() {
             return Ok(ControlResponse::MustTransferLeader);
         }

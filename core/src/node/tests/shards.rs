@@ -335,6 +335,10 @@ async fn one_full_disk_does_not_stop_the_log() {
     wait_until("the full core lags", || health.is_lagging()).await;
     assert!(read_topics(&full.open_shards()[0], 0).is_empty());
 
+    node2.leave().await.unwrap();
+    let refusal = wait_for_outcome(node2).await.unwrap_err();
+    assert_contains(refusal, "another core's disk is nearly full");
+
     machines[0].set_free_bytes(125);
     wait_for_topics(&[full], 0, 0, &["a"]).await;
     stop_all(nodes).await;

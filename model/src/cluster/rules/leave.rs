@@ -38,6 +38,11 @@ bring a core back or add one first"
         "the node is still responding; ask it to leave instead, so that it can hand over its state"
     )]
     StillAlive,
+    #[error(
+        "another core's disk is nearly full, so it cannot take over from this one; free space \
+there, or remove that core first"
+    )]
+    OtherDiskFull,
 }
 
 impl VoterHealth {
@@ -73,6 +78,20 @@ pub fn check_leave(health: &VoterHealth, node: NodeId) -> Result<(), LeaveRefusa
             voters,
             needed,
         });
+    }
+    Ok(())
+}
+
+/// Keeps a voter that stores messages from leaving them to one that does not. A voter whose own
+/// disk is full may always go, so that this check can never keep every core from leaving.
+pub fn check_room_to_leave(
+    voters: &BTreeSet<NodeId>,
+    node: NodeId,
+    is_full: impl Fn(NodeId) -> bool,
+) -> Result<(), LeaveRefusal> {
+    let stores_messages = voters.contains(&node) && !is_full(node);
+    if stores_messages && voters.iter().copied().any(is_full) {
+        return Err(LeaveRefusal::OtherDiskFull);
     }
     Ok(())
 }
@@ -126,6 +145,21 @@ mod tests {
         // A replicant is not a voter, so it may leave whenever there is a quorum.
         assert_eq!(leave(1, &[], 9), Ok(()));
         assert!(leave(3, &[2, 3], 9).is_err());
+    }
+
+    #[test]
+    fn voter_with_a_full_disk_must_leave_before_one_with_room() {
+        let voters = voter_health(4, &[]).voters;
+        let leave = |full: &[u64], node| {
+            check_room_to_leave(&voters, NodeId::new(node), |id| full.contains(&id.get()))
+        };
+        assert_eq!(leave(&[], 1), Ok(()));
+        assert_eq!(leave(&[4], 1), Err(LeaveRefusal::OtherDiskFull));
+        assert_eq!(leave(&[4], 4), Ok(()));
+        assert_eq!(leave(&[1, 2, 3, 4], 1), Ok(()));
+        // Node 9 is not a voter.
+        assert_eq!(leave(&[4], 9), Ok(()));
+        assert_eq!(leave(&[9], 1), Ok(()));
     }
 
     #[test]

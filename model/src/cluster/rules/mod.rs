@@ -21,6 +21,6 @@ pub use autoclean::{AutocleanPolicy, members_to_autoclean};
 pub use bootstrap::{BootstrapAction, BootstrapState, ProbeRound, WaitReason, may_promise};
 pub use claim::{is_fenced, may_claim, may_release};
 pub use join::{JoinRefusal, check_join};
-pub use leave::{LeaveRefusal, VoterHealth, check_force_leave, check_leave};
+pub use leave::{LeaveRefusal, VoterHealth, check_force_leave, check_leave, check_room_to_leave};
 pub use reconcile::{RaftMembership, ReconcileStep, next_step};
 pub use token::{TokenRefusal, check_token};
