@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use quorate_conf::{LoadedConfig, Sources};
 use toml::{Table, Value};
@@ -48,6 +49,52 @@ pub(crate) fn changed_credentials() -> Vec<PathBuf> {
     }
     changed.sort();
     changed
+}
+
+/// The files from which systemd has copied this process's credentials, with their modification
+/// times at its start. The service's user cannot read them, so it cannot compare their contents.
+#[derive(Default)]
+pub(crate) struct CredentialSources(Vec<(PathBuf, SystemTime)>);
+
+impl CredentialSources {
+    /// Empty unless this process is the systemd service.
+    pub(crate) fn of_this_process() -> Self {
+        let directory = std::env::var_os("CREDENTIALS_DIRECTORY");
+        if directory.is_none_or(|directory| directory != CREDENTIALS) {
+            return Self::default();
+        }
+        Self::new(Path::new(CREDENTIALS), Path::new(CREDENTIAL_SOURCES))
+    }
+
+    fn new(copies: &Path, sources: &Path) -> Self {
+        let Ok(entries) = fs::read_dir(copies) else {
+            return Self::default();
+        };
+        let mut files = Vec::new();
+        for entry in entries.flatten() {
+            let source = sources.join(entry.file_name());
+            if let Some(time) = modified_at(&source) {
+                files.push((source, time));
+            }
+        }
+        files.sort();
+        Self(files)
+    }
+
+    /// The paths of the files that have been written since the start.
+    pub(crate) fn modified(&self) -> Vec<String> {
+        let mut paths = Vec::new();
+        for (path, at_start) in &self.0 {
+            if modified_at(path).is_some_and(|time| time != *at_start) {
+                paths.push(path.display().to_string());
+            }
+        }
+        paths
+    }
+}
+
+fn modified_at(path: &Path) -> Option<SystemTime> {
+    path.metadata().ok()?.modified().ok()
 }
 
 /// Loads and validates the configuration. `overrides` are the `--set KEY=VALUE` flags. `dir` is the
@@ -159,6 +206,28 @@ mod tests {
         assert!(load(Some(&file), &[], None).is_err());
         let overrides = credential_overrides(&file, Some(root.path()));
         load(Some(&file), &overrides, None).unwrap();
+    }
+
+    #[test]
+    fn credential_is_stale_once_its_source_has_been_written() {
+        let copies = tempfile::tempdir().unwrap();
+        let etc = tempfile::tempdir().unwrap();
+        for name in ["secret", "untouched", "from-elsewhere"] {
+            fs::write(copies.path().join(name), "old").unwrap();
+        }
+        for name in ["secret", "untouched", "no-credential"] {
+            fs::write(etc.path().join(name), "old").unwrap();
+        }
+        let sources = CredentialSources::new(copies.path(), etc.path());
+        assert!(sources.modified().is_empty());
+
+        for name in ["secret", "no-credential"] {
+            // A copy can keep an older time, as with `scp -p`.
+            let file = fs::File::create(etc.path().join(name)).unwrap();
+            file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        }
+        let secret = etc.path().join("secret");
+        assert_eq!(sources.modified(), [secret.display().to_string()]);
     }
 
     #[test]

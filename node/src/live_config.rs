@@ -21,6 +21,7 @@ use quorate_wiring::ClusterHandle;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::config::CredentialSources;
 use crate::logging::SetLevel;
 
 /// How long a check's sockets stay reserved if its core neither commits the change nor gives it up.
@@ -29,6 +30,7 @@ const RESERVATION_TIME: Duration = Duration::from_secs(30);
 pub(crate) struct LiveConfig {
     /// Locked during a reload, so that an older reading cannot replace a newer one.
     sources: Mutex<Sources>,
+    credentials: CredentialSources,
     /// Locked throughout a check or a change.
     state: Mutex<State>,
     /// Separate from `state`, so that its readers never wait for a change.
@@ -93,6 +95,7 @@ impl LiveConfig {
         };
         Self {
             sources: Mutex::new(sources),
+            credentials: CredentialSources::of_this_process(),
             storage: Arc::new(RwLock::new(storage_limits(&loaded, &state.overrides))),
             state: Mutex::new(state),
             status: Mutex::new(Status {
@@ -243,7 +246,8 @@ impl LiveConfig {
         let sources = self.sources.lock();
         let new = self.load_again(&sources)?;
         let mut state = self.state.lock();
-        let (local, needs_restart) = state.local.reloaded(&new).map_err(invalid)?;
+        let (local, mut needs_restart) = state.local.reloaded(&new).map_err(invalid)?;
+        needs_restart.extend(self.credentials.modified());
         let effective = self.overlay(&local, &state.overrides.values, code)?;
         let warnings = self.try_out(&state, &effective, code)?;
         let edited = changed_entries(&state.local, &local)

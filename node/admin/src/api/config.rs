@@ -49,7 +49,8 @@ pub struct ConfigApplied {
 pub struct ConfigReloaded {
     /// The keys that have a new value in force.
     pub changed: Vec<ConfigEntry>,
-    /// The keys that have changed in the file, but take effect only after a restart.
+    /// The keys in the file, and the files of systemd credentials, that have changed but take
+    /// effect only after a restart.
     pub needs_restart: Vec<String>,
     /// The keys that have changed in the file, but are overridden by a cluster-wide value.
     pub overridden: Vec<String>,

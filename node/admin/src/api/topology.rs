@@ -93,7 +93,8 @@ pub struct NodeDetails {
     /// Why parts of the configuration are not in force on this node.
     #[serde(default)]
     pub config_problems: Vec<String>,
-    /// The keys that have changed in the node's file, but take effect only after a restart.
+    /// The keys in the node's file, and the files of systemd credentials, that have changed but
+    /// take effect only after a restart.
     #[serde(default)]
     pub needs_restart: Vec<String>,
     /// The node's MQTT broker; null if it runs none.

@@ -291,6 +291,11 @@ def test_commands_beside_the_service_do_not_mislead(open_site):
 
     assert "replicant-secret" not in first.run("quorate config reload 2>&1")
     first.run("openssl rand -hex 32 > /etc/quorate/replicant-secret")
+    first.run("systemctl reload quorate")
+    wait_until(
+        "the node reports its stale credential",
+        lambda: "secret need a restart" in first.try_run("quorate cluster alarms").stdout,
+    )
     assert "replicant-secret has changed" in first.run("quorate config reload 2>&1")
     assert_refused(first, "invite --replicant c@10.0.0.3", "systemctl restart quorate")
 
