@@ -218,6 +218,7 @@ fn limits(mqtt: &MqttConfig) -> Limits {
         max_subscriptions: mqtt.max_subscriptions as usize,
         max_subscription_bytes: mqtt.max_subscription_bytes.bytes() as usize,
         allows_control_characters: mqtt.allow_control_characters,
+        allows_byte_order_mark: mqtt.allow_byte_order_mark,
         response_prefix: mqtt.response_prefix.as_deref().map(Into::into),
         max_qos: mqtt.max_qos,
         retain_available: mqtt.retain_available,

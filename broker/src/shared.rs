@@ -66,6 +66,7 @@ pub(crate) struct Shared {
     pub(crate) pending_retained: PendingRetained,
     pub(crate) recent_routes: RecentRoutes,
     pub(crate) not_retained_warning: LogThrottle,
+    pub(crate) byte_order_mark_warning: LogThrottle,
     /// An object has captured a client event of this node at some time.
     pub(crate) has_captured_events: AtomicBool,
     pub(crate) max_sessions_warning: LogThrottle,
@@ -159,6 +160,7 @@ impl Shared {
             recent_routes: RecentRoutes::default(),
             has_captured_events: AtomicBool::new(false),
             not_retained_warning: LogThrottle::default(),
+            byte_order_mark_warning: LogThrottle::default(),
             max_sessions_warning: LogThrottle::default(),
             denial_notice: LogThrottle::default(),
             reserved_prefix_warning: LogThrottle::default(),

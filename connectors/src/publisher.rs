@@ -107,6 +107,10 @@ impl<'a> Publisher<'a> {
                 "the user `{}` may not publish to {topic:?}",
                 plain(&self.principal)
             ))),
+            ReasonCode::ImplementationSpecificError => Ok(Step::Rejected(format!(
+                "the message to {topic:?} has U+FEFF in its topic or a property, and \
+                 `mqtt.allow_byte_order_mark` is false"
+            ))),
             ReasonCode::RetainNotSupported => Ok(Step::Rejected(format!(
                 "the message to {topic:?} cannot be retained: a limit on retained messages is \
                  reached, or they are turned off"

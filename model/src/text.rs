@@ -66,6 +66,13 @@ pub(crate) fn is_discouraged(c: char) -> bool {
     c.is_control() || matches!(c, '\u{fdd0}'..='\u{fdef}') || u32::from(c) & 0xfffe == 0xfffe
 }
 
+/// Whether `bytes` contains U+FEFF in UTF-8. MQTT allows it, but Paho Python drops its connection
+/// when it receives one in a property.
+#[inline]
+pub fn has_byte_order_mark(bytes: &[u8]) -> bool {
+    !bytes.is_ascii() && memchr::memmem::find(bytes, "\u{feff}".as_bytes()).is_some()
+}
+
 /// Archives an `Arc<str>` as a plain string: `#[rkyv(with = Text)]`.
 ///
 /// By default rkyv archives an `Arc` as a pointer into a pool of shared values, so the bytes would

@@ -6,6 +6,7 @@ use quorate_model::retained::QoS;
 use quorate_model::tenant;
 use quorate_model::text::has_discouraged_characters;
 
+use crate::message::carries_byte_order_mark;
 use crate::packet::PublishProperties;
 
 /// The configured limits. Sizes and counts apply to each client separately.
@@ -48,6 +49,8 @@ pub struct Limits {
     /// Whether text that is passed on to subscribers may contain control characters and Unicode
     /// non-characters.
     pub allows_control_characters: bool,
+    /// Whether client IDs, and the topics and text properties of messages, may contain U+FEFF.
+    pub allows_byte_order_mark: bool,
     /// Highest QoS, for both inbound and outbound messages.
     pub max_qos: QoS,
     pub retain_available: bool,
@@ -74,11 +77,13 @@ impl Limits {
     /// Whether a property of a message has a character that is not allowed.
     #[inline]
     pub fn forbids_properties(&self, properties: &PublishProperties<'_>) -> bool {
-        let is_forbidden = |text: &str| self.forbids_text(text);
-        let mut pairs = properties.user_properties.iter();
-        properties.content_type.is_some_and(is_forbidden)
-            || properties.response_topic.is_some_and(is_forbidden)
-            || pairs.any(|(key, value)| is_forbidden(key) || is_forbidden(value))
+        properties.any_text(|text| self.forbids_text(text))
+    }
+
+    /// Whether a message has a U+FEFF that is not allowed. `properties` is in its encoded form.
+    #[inline]
+    pub fn forbids_byte_order_mark(&self, topic: &str, properties: &[u8]) -> bool {
+        !self.allows_byte_order_mark && carries_byte_order_mark(topic, properties)
     }
 }
 
@@ -109,6 +114,7 @@ impl Default for Limits {
             max_subscriptions: 10_000,
             max_subscription_bytes: 1024 * 1024,
             allows_control_characters: false,
+            allows_byte_order_mark: true,
             max_qos: QoS::ExactlyOnce,
             retain_available: true,
             wildcard_subscriptions: true,

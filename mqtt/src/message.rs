@@ -8,7 +8,9 @@ use bytes::Bytes;
 use quorate_model::retained::{QoS, RetainedOwner};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::stable_hash::{AddressHash, ClientHash};
+use quorate_model::text::has_byte_order_mark;
 
+use crate::codec::parse_properties;
 use crate::time::MonotonicTime;
 use crate::version::Version;
 
@@ -166,4 +168,20 @@ impl<'a> MessageRef<'a> {
     pub fn memory_size(&self) -> usize {
         Message::OVERHEAD_BYTES + self.topic.len() + self.properties.len() + self.payload.len()
     }
+}
+
+/// Whether a message has U+FEFF in a string among its encoded `properties`, or in its topic, which
+/// streams and queues copy to a property.
+#[inline]
+pub fn carries_byte_order_mark(topic: &str, properties: &[u8]) -> bool {
+    if has_byte_order_mark(topic.as_bytes()) {
+        return true;
+    }
+    if !has_byte_order_mark(properties) {
+        return false;
+    }
+    // The same bytes are harmless in Correlation Data, or where they include a length prefix.
+    let mut buffer = Vec::new();
+    let parsed = parse_properties(properties, &mut buffer);
+    parsed.is_ok_and(|parsed| parsed.any_text(|text| has_byte_order_mark(text.as_bytes())))
 }

@@ -269,6 +269,15 @@ pub struct PublishProperties<'a> {
 }
 
 impl PublishProperties<'_> {
+    /// Whether `predicate` holds for any of the properties that are strings.
+    #[inline]
+    pub(crate) fn any_text(&self, predicate: impl Fn(&str) -> bool) -> bool {
+        let mut pairs = self.user_properties.iter();
+        self.content_type.is_some_and(&predicate)
+            || self.response_topic.is_some_and(&predicate)
+            || pairs.any(|(key, value)| predicate(key) || predicate(value))
+    }
+
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }

@@ -562,6 +562,8 @@ impl BrokerAdmin {
             return Err(ReasonCode::TopicNameInvalid);
         } else if limits.forbids_properties(properties) {
             return Err(ReasonCode::MalformedPacket);
+        } else if limits.forbids_byte_order_mark(plain, &encoded) {
+            return Err(ReasonCode::ImplementationSpecificError);
         } else if plain.len() + encoded.len() + payload.len() > limits.max_packet_bytes as usize {
             return Err(ReasonCode::PacketTooLarge);
         } else if qos > limits.max_qos {

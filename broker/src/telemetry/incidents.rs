@@ -43,6 +43,9 @@ pub enum RequestFailure {
     PublishRefused,
     /// The message was delivered, but not retained or not captured by an object.
     PublishNotStored,
+    /// The message was not refused for its U+FEFF, which disconnects some subscribers.
+    ByteOrderMarkAllowed,
+    ByteOrderMarkRefused,
     SubscriptionDenied,
     SubscriptionRefused,
 }
@@ -346,7 +349,7 @@ fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-pub(super) fn shorten(text: &str) -> &str {
+pub(crate) fn shorten(text: &str) -> &str {
     &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]
 }
 

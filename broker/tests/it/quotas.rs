@@ -6,15 +6,17 @@ use quorate_model::limits::Resource;
 use quorate_model::quota::Quotas;
 use quorate_model::retained::QoS;
 use quorate_model::state::command::Command;
+use quorate_model::topic::name::TopicName;
 use quorate_mqtt::codec::UserProperties;
 use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
+use quorate_test_support::wait::block_on_timeout;
 
 use crate::support::users::{broker_with_principals, connect_as};
 use crate::support::{
-    Client, TestBroker, last_will, message, persistent_connect, retained_message, tenants,
-    wait_until,
+    Client, TEST_TIMEOUT, TestBroker, last_will, message, persistent_connect, retained_message,
+    tenants, wait_until,
 };
 
 fn requests(filters: &[String]) -> Vec<(&str, SubscriptionOptions)> {
@@ -288,4 +290,47 @@ fn control_characters_can_be_allowed() {
     let mut watcher = broker.watcher("a\tb");
     broker.publish(Version::V5, &message("a\tb", QoS::AtMostOnce, b"x"));
     watcher.expect_message("a\tb", b"x");
+}
+
+#[test]
+fn byte_order_mark_can_be_refused() {
+    const MARKED: &str = "a\u{feff}b";
+    const REFUSED: ReasonCode = ReasonCode::ImplementationSpecificError;
+    let broker = TestBroker::with_mqtt(|mqtt| mqtt.allow_byte_order_mark = false);
+    let admin = broker.broker().admin();
+    let mut watcher = broker.watcher("#");
+    let mut client = broker.client(Version::V5, "device");
+
+    let mut key = Vec::new();
+    let mut value = Vec::new();
+    let mut publishes =
+        [MARKED, "t", "t", "t", "t"].map(|topic| message(topic, QoS::AtLeastOnce, b"x"));
+    publishes[1].properties.content_type = Some(MARKED);
+    publishes[2].properties.response_topic = Some(MARKED);
+    publishes[3].properties.user_properties = UserProperties::build([(MARKED, "v")], &mut key);
+    publishes[4].properties.user_properties = UserProperties::build([("k", MARKED)], &mut value);
+    for publish in &publishes {
+        assert_eq!(client.publish_for_reason(publish), REFUSED);
+
+        let mut will = last_will(publish.topic, QoS::AtMostOnce, b"x");
+        will.properties = publish.properties;
+        let connect = Connect {
+            will: Some(will),
+            ..Connect::new(Version::V5, "will")
+        };
+        broker.expect_refusal(&connect, REFUSED);
+
+        // Sources and republishing sinks share this check with the admin API.
+        let topic = TopicName::in_tenant(broker.tenant, publish.topic).unwrap();
+        let request = admin.publish(&topic, (publish.qos, false), &publish.properties, b"x");
+        let result = block_on_timeout(TEST_TIMEOUT, request).unwrap();
+        assert_eq!(result, Err(REFUSED));
+    }
+    let connect = Connect::new(Version::V5, MARKED);
+    broker.expect_refusal(&connect, ReasonCode::ClientIdentifierNotValid);
+
+    let mut binary = message("t", QoS::AtLeastOnce, MARKED.as_bytes());
+    binary.properties.correlation_data = Some(MARKED.as_bytes());
+    client.publish(&binary);
+    watcher.expect_message("t", MARKED.as_bytes());
 }

@@ -167,6 +167,12 @@ section! {
         #[key(boolean(), default = false)]
         pub allow_control_characters: bool,
 
+        /// Whether client IDs, and the topics and text properties of messages, may contain U+FEFF,
+        /// the byte order mark. MQTT allows it, but Paho Python and aiomqtt drop their connection
+        /// when they receive one in a property. Payloads are not checked.
+        #[key(boolean(), default = true, live = true)]
+        pub allow_byte_order_mark: bool,
+
         /// Time allowed for closing client connections gracefully when the node stops.
         #[key(duration(), default = "10s")]
         pub drain_timeout: HumanDuration,

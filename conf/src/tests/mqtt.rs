@@ -37,6 +37,7 @@ fn unset_keys_have_expected_defaults() {
         max_subscription_bytes: size("1MB"),
         max_filter_shapes: 128,
         allow_control_characters: false,
+        allow_byte_order_mark: true,
         max_qos: QoS::ExactlyOnce,
         retain_available: true,
         wildcard_subscription: true,

@@ -7,7 +7,7 @@ use quorate_model::ids::TenantId;
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::tenant::PREFIX_BYTES;
-use quorate_model::text::MAX_TEXT_BYTES;
+use quorate_model::text::{MAX_TEXT_BYTES, has_byte_order_mark};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use thiserror::Error;
@@ -143,6 +143,8 @@ pub enum ConnectRefusal {
         "client ID is reserved: it names a shared subscription, or has the prefix of events or tenants"
     )]
     ReservedClientId,
+    #[error("client ID contains U+FEFF, and mqtt.allow_byte_order_mark is false")]
+    ClientIdByteOrderMark,
     #[error("will QoS exceeds the broker's maximum QoS")]
     WillQoS,
     #[error("will has the retain flag set, but retained messages are disabled")]
@@ -151,6 +153,8 @@ pub enum ConnectRefusal {
     WillTopic,
     #[error("a will property contains a control character or a non-character")]
     WillProperty,
+    #[error("will contains U+FEFF, and mqtt.allow_byte_order_mark is false")]
+    WillByteOrderMark,
     #[error("will payload is declared as UTF-8 but is not valid UTF-8")]
     WillPayload,
 }
@@ -158,13 +162,15 @@ pub enum ConnectRefusal {
 impl ConnectRefusal {
     pub const fn reason(&self) -> ReasonCode {
         match self {
-            Self::NoClientId | Self::ClientIdTooLong { .. } | Self::ReservedClientId => {
-                ReasonCode::ClientIdentifierNotValid
-            }
+            Self::NoClientId
+            | Self::ClientIdTooLong { .. }
+            | Self::ReservedClientId
+            | Self::ClientIdByteOrderMark => ReasonCode::ClientIdentifierNotValid,
             Self::WillQoS => ReasonCode::QoSNotSupported,
             Self::WillRetain => ReasonCode::RetainNotSupported,
             Self::WillTopic => ReasonCode::TopicNameInvalid,
             Self::WillProperty => ReasonCode::MalformedPacket,
+            Self::WillByteOrderMark => ReasonCode::ImplementationSpecificError,
             Self::WillPayload => ReasonCode::PayloadFormatInvalid,
         }
     }
@@ -197,6 +203,10 @@ impl ConnectParams {
         }
         if is_reserved(client_id.as_str()) {
             return Err(ConnectRefusal::ReservedClientId);
+        }
+        // The ID is part of the topics of the client's events.
+        if !limits.allows_byte_order_mark && has_byte_order_mark(client_id.as_str().as_bytes()) {
+            return Err(ConnectRefusal::ClientIdByteOrderMark);
         }
         let will = connect.will.as_ref();
         let will = will.map(|will| check_will(will, limits)).transpose()?;
@@ -356,5 +366,10 @@ fn check_will(will: &LastWill<'_>, limits: &Limits) -> Result<Box<Will>, Connect
     if declared_utf8 && str::from_utf8(will.payload).is_err() {
         return Err(ConnectRefusal::WillPayload);
     }
-    Ok(Box::new(Will::new(will)))
+    let will = Will::new(will);
+    let message = will.message();
+    if limits.forbids_byte_order_mark(message.topic(), message.properties()) {
+        return Err(ConnectRefusal::WillByteOrderMark);
+    }
+    Ok(Box::new(will))
 }

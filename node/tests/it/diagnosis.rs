@@ -174,6 +174,9 @@ fn check_requests(node: &Node) {
     not_text.properties.payload_is_utf8 = Some(true);
     let reason = client.publish_for_reason(&not_text);
     assert_eq!(reason, ReasonCode::PayloadFormatInvalid);
+    let mut marked = message("open/marked", QoS::AtLeastOnce, b"");
+    marked.properties.content_type = Some("\u{feff}text");
+    assert!(!client.publish_for_reason(&marked).is_error());
     let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
     client.subscribe(&[("closed/in", options), ("$exclusive/open", options)]);
     client.send_publish(&message("open/large", QoS::AtMostOnce, &[0; 4_096]));
@@ -183,6 +186,7 @@ fn check_requests(node: &Node) {
         ("publish_denied", "closed/out"),
         ("publish_invalid", "$queue/jobs"),
         ("payload_invalid", "open/text"),
+        ("byte_order_mark", "open/marked"),
         ("subscription_denied", "closed/in"),
         ("subscription_refused", "$exclusive/open"),
     ] {

@@ -40,7 +40,7 @@ use quorate_model::state::reply::{Rejection, Reply};
 use quorate_model::tenant;
 use quorate_mqtt::codec::write_properties;
 use quorate_mqtt::limits::Limits;
-use quorate_mqtt::message::{Attribution, MessageMeta, MessageRef};
+use quorate_mqtt::message::{Attribution, MessageMeta, MessageRef, carries_byte_order_mark};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Accepted, AckToken, DeliveryLease, InboundPublish, Input};
 use quorate_sync::ReadGuard;
@@ -62,7 +62,7 @@ use crate::state::mailbox::PublishReply;
 use crate::state::routing::{GroupSelection, Router};
 use crate::state::session::Sessions;
 use crate::state::turn::{Effect, Turn};
-use crate::telemetry::incidents::{Occurrence, RequestFailure};
+use crate::telemetry::incidents::{Occurrence, RequestFailure, shorten};
 use crate::telemetry::trace::{Subject, TraceKind};
 use crate::util::handler;
 use crate::util::ids::{PendingAckId, SessionHandle, SessionKey};
@@ -272,6 +272,13 @@ impl PublishHandler<'_> {
         let mut properties = mem::take(&mut self.publishes.properties);
         properties.clear();
         write_properties(&publish.properties, &mut properties);
+        if limits.forbids_byte_order_mark(topic, &properties) {
+            self.publishes.properties = properties;
+            let failure = RequestFailure::ByteOrderMarkRefused;
+            self.sessions
+                .record_incident(session, failure, Occurrence::once(topic, ""));
+            return self.reject(session, inbound, ReasonCode::ImplementationSpecificError);
+        }
         let message = MessageRef::new(meta, topic, &properties, publish.payload);
         let origin = PublishOrigin {
             session: Some(session),
@@ -319,6 +326,35 @@ impl PublishHandler<'_> {
         self.sessions.record_incident(session, failure, occurrence);
     }
 
+    /// Names the publisher, because the subscribers that disconnect cannot. `author` is that of a
+    /// message without a session.
+    #[cold]
+    fn report_byte_order_mark(
+        &mut self,
+        topic: &str,
+        session: Option<SessionKey>,
+        author: Option<&ClientId>,
+    ) {
+        if let Some(session) = session {
+            let failure = RequestFailure::ByteOrderMarkAllowed;
+            self.sessions
+                .record_incident(session, failure, Occurrence::once(topic, ""));
+        }
+        if self
+            .shared
+            .byte_order_mark_warning
+            .should_log(self.turn.now())
+        {
+            let client = session.map(|session| self.sessions[session].session.client_id());
+            tracing::warn!(
+                client = client.or(author).map(tracing::field::debug),
+                topic = ?shorten(tenant::plain(topic)),
+                "message has U+FEFF in its topic or a property, which can disconnect Paho Python \
+                 subscribers; set mqtt.allow_byte_order_mark = false to refuse such messages"
+            );
+        }
+    }
+
     /// Rejects a publish, with an error ack at QoS 1 and 2. For `NotAuthorized`, `auth.deny_action`
     /// decides whether the client is also disconnected. For other reasons, it is disconnected only
     /// at QoS 0, which has no ack.
@@ -364,6 +400,9 @@ impl PublishHandler<'_> {
         if !origin.is_delivered && !is_event && !is_delayed {
             self.turn.counters().published += 1;
             shared.topic_watches.record(message, now);
+        }
+        if carries_byte_order_mark(message.topic, message.properties) {
+            self.report_byte_order_mark(message.topic, origin.session, will_publisher);
         }
         let retain = (message.meta.retain && !is_delayed).then(|| {
             let entry = origin.session.map(|session| &self.sessions[session]);

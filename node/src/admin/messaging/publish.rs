@@ -262,6 +262,10 @@ fn refusal(reason: ReasonCode) -> Problem {
             Code::Usage,
             "a property contains a control character or a non-character",
         ),
+        ReasonCode::ImplementationSpecificError => (
+            Code::Usage,
+            "the topic or a property contains U+FEFF, and `mqtt.allow_byte_order_mark` is false",
+        ),
         ReasonCode::QuotaExceeded => (
             Code::Conflict,
             "a stream, queue, backlog or limit in `quotas` is full; run `quorate cluster alarms`",

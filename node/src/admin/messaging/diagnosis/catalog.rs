@@ -173,6 +173,22 @@ fn request(failure: RequestFailure) -> Finding {
              tenant also has the quotas that `quorate tenant show` lists. A client that publishes \
              at QoS 0 is not told.",
         ),
+        RequestFailure::ByteOrderMarkAllowed => {
+            return finding(
+                "byte_order_mark",
+                Warning,
+                "Its messages had U+FEFF in a topic or property, which can disconnect subscribers \
+                 that use Paho Python",
+                "Remove the byte order mark on the device, or refuse such messages by setting \
+                 `mqtt.allow_byte_order_mark` to false.",
+            );
+        }
+        RequestFailure::ByteOrderMarkRefused => (
+            "byte_order_mark_refused",
+            "Its publishes were refused for U+FEFF in a topic or property",
+            "Remove the byte order mark on the device. If no subscriber uses Paho Python, you can \
+             set `mqtt.allow_byte_order_mark` to true instead.",
+        ),
         RequestFailure::SubscriptionDenied => (
             "subscription_denied",
             "The ACL rules denied its subscriptions",
