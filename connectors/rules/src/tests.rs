@@ -277,6 +277,32 @@ fn templates_take_values_from_the_first_scope_that_has_them() {
 }
 
 #[test]
+fn json_integers_beyond_64_bits_keep_their_digits() {
+    let iccid = "89014103211118510721";
+    let huge = "9".repeat(40);
+    let payload = format!(r#"{{"a":{iccid},"huge":{huge},"b":1}}"#);
+    let select = |expression: &str| run(&format!("SELECT {expression} AS v FROM 't'"), &payload);
+    assert_eq!(select("payload.a"), format!(r#"{{"v":{iccid}}}"#));
+    assert_eq!(select("int(payload.a)"), format!(r#"{{"v":{iccid}}}"#));
+    assert_eq!(select("payload.huge"), format!(r#"{{"v":"{huge}"}}"#));
+    assert_eq!(select("payload.b"), r#"{"v":1}"#);
+    let error = select("int(payload.huge)");
+    assert!(error.contains("number"), "{error}");
+}
+
+#[test]
+fn large_json_integer_is_found_among_other_numbers_and_digits() {
+    let document = br#"[{"1":"2\"3\\","k":4,"k":-0}, true, 1E+30, 1.5e-3, -9223372036854775809]"#;
+    let parsed = Value::from_json(document).unwrap();
+    let expected = [
+        Value::Float(1e30),
+        Value::Float(1.5e-3),
+        Value::Int(i128::from(i64::MIN) - 1),
+    ];
+    assert_eq!(parsed.as_array().unwrap()[2..], expected);
+}
+
+#[test]
 fn rfc3339_covers_four_digit_years() {
     for (json, expected) in [
         ("-0.001", Some("1969-12-31T23:59:59.999000Z")),

@@ -40,12 +40,14 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Parses JSON. Integers that fit neither `i64` nor `u64` become floats.
+    /// Parses JSON. An integer that does not fit `i128` becomes the `Text` of its digits.
     pub fn from_json(bytes: &'a [u8]) -> Result<Self, EvalError> {
-        match serde_json::from_slice::<Json<'a>>(bytes) {
-            Ok(Json(value)) => Ok(value),
-            Err(error) => Err(EvalError::new(format!("not valid JSON: {error}"))),
+        let Json(mut value) = serde_json::from_slice::<Json<'a>>(bytes)
+            .map_err(|error| EvalError::new(format!("not valid JSON: {error}")))?;
+        if may_have_rounded_integer(&value) {
+            restore_integers(&mut value, &mut NumberLiterals { rest: bytes });
         }
+        Ok(value)
     }
 
     /// The entry of an object, or `Missing`.
@@ -266,6 +268,79 @@ impl Serialize for Value<'_> {
                 serializer.collect_map(present.map(|(key, value)| (key, value)))
             }
         }
+    }
+}
+
+/// `serde_json` reads an integer that fits neither `i64` nor `u64` as a float. Its features that
+/// avoid this would apply to every crate of the workspace.
+fn may_have_rounded_integer(value: &Value<'_>) -> bool {
+    match value {
+        Value::Float(number) => number.abs() >= i64::MAX as f64,
+        Value::Array(items) => items.iter().any(may_have_rounded_integer),
+        Value::Object(entries) => entries
+            .iter()
+            .any(|(_, item)| may_have_rounded_integer(item)),
+        _ => false,
+    }
+}
+
+/// `value` has a number for each of `literals`, in the same order, even if a key is repeated.
+fn restore_integers<'a>(value: &mut Value<'a>, literals: &mut NumberLiterals<'a>) {
+    match value {
+        Value::Int(_) | Value::Float(_) => {
+            if let Some(literal) = literals.next()
+                && may_have_rounded_integer(value)
+                && !literal.contains(['.', 'e', 'E'])
+            {
+                *value = match literal.parse::<i128>() {
+                    Ok(number) => Value::Int(number),
+                    Err(_) => Value::from(literal),
+                };
+            }
+        }
+        Value::Array(items) => {
+            for item in items {
+                restore_integers(item, literals);
+            }
+        }
+        Value::Object(entries) => {
+            for (_, item) in entries {
+                restore_integers(item, literals);
+            }
+        }
+        _ => {}
+    }
+}
+
+/// The numbers of a valid JSON document, as they are written.
+struct NumberLiterals<'a> {
+    /// Does not start within a string or a number.
+    rest: &'a [u8],
+}
+
+impl<'a> Iterator for NumberLiterals<'a> {
+    type Item = &'a str;
+
+    fn next(&mut self) -> Option<&'a str> {
+        let mut is_in_string = false;
+        loop {
+            let mut step = 1;
+            match *self.rest.first()? {
+                b'-' | b'0'..=b'9' if !is_in_string => break,
+                b'"' => is_in_string = !is_in_string,
+                b'\\' => step = 2,
+                _ => {}
+            }
+            self.rest = self.rest.get(step..)?;
+        }
+        let length = self
+            .rest
+            .iter()
+            .take_while(|byte| matches!(**byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E'))
+            .count();
+        let (literal, rest) = self.rest.split_at(length);
+        self.rest = rest;
+        str::from_utf8(literal).ok()
     }
 }
 

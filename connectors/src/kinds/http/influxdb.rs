@@ -121,6 +121,10 @@ impl LineProtocol {
                 let number =
                     to_integer(value).ok_or_else(|| format!("`{name}` is no 64-bit integer"))?;
                 let _ = write!(line, "{number}i");
+            } else if exceeds_64_bits(value) {
+                return Err(format!(
+                    "`{name}` is an integer beyond 64 bits; convert it with `str` or `float`"
+                ));
             } else {
                 write_field(&mut line, value);
             }
@@ -251,6 +255,11 @@ fn to_text(value: &Value<'_>) -> String {
     }
 }
 
+fn exceeds_64_bits(value: &Value<'_>) -> bool {
+    let range = i128::from(i64::MIN)..=i128::from(u64::MAX);
+    matches!(value, Value::Int(number) if !range.contains(number))
+}
+
 fn to_integer(value: &Value<'_>) -> Option<i64> {
     match value {
         Value::Int(number) => i64::try_from(*number).ok(),
@@ -332,6 +341,7 @@ mod tests {
             r#"{"t":"a\nb","f":1}"#,
             r#"{"t":"a\\","f":1}"#,
             r#"{"n":1.5}"#,
+            r#"{"f":89014103211118510721}"#,
             r#"{"t":"a"}"#,
         ] {
             assert!(line(invalid).is_err(), "{invalid}");
