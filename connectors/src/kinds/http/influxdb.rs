@@ -30,6 +30,10 @@ pub(super) const INTEGERS: OptionSpec = OptionSpec::new(
 const TIME: &str = "time";
 /// The column of the standard rule for Sparkplug that has any type.
 const VALUE: &str = "value";
+/// The field for that column if no other can hold it.
+const VALUE_TEXT: &str = "value_text";
+/// A float holds every integer up to this size.
+const MAX_EXACT_INTEGER: u128 = 1 << 53;
 /// A publisher chooses the keys of an object, and each field repeats those that lead to it.
 const MAX_NESTED_NAME_BYTES: usize = 256;
 const MAX_FIELDS: usize = 1_000;
@@ -121,6 +125,8 @@ impl LineProtocol {
                 let number =
                     to_integer(value).ok_or_else(|| format!("`{name}` is no 64-bit integer"))?;
                 let _ = write!(line, "{number}i");
+            } else if self.splits_value && name == VALUE_TEXT {
+                write_string(&mut line, value);
             } else if exceeds_64_bits(value) {
                 return Err(format!(
                     "`{name}` is an integer beyond 64 bits; convert it with `str` or `float`"
@@ -146,13 +152,27 @@ impl LineProtocol {
                 continue;
             }
             if self.splits_value && name == VALUE {
-                fields.push((String::from(value_field(value)), value));
+                fields.push((String::from(self.value_field(value)), value));
             } else {
                 flatten(name.to_string(), value, &mut fields)?;
             }
         }
         check_distinct(&fields)?;
         Ok(fields)
+    }
+
+    /// A field has one type in all series of its measurement, so each type needs its own. An
+    /// integer that a float could round is text, because an integer field cannot hold every `UInt64`.
+    fn value_field(&self, value: &Value<'_>) -> &'static str {
+        let is_float_field = !self.integers.iter().any(|name| name == VALUE);
+        match value {
+            Value::Int(number) if is_float_field && number.unsigned_abs() > MAX_EXACT_INTEGER => {
+                VALUE_TEXT
+            }
+            Value::Int(_) | Value::Float(_) => VALUE,
+            Value::Bool(_) => "value_bool",
+            _ => VALUE_TEXT,
+        }
     }
 }
 
@@ -165,15 +185,6 @@ fn check_distinct(fields: &[Field<'_>]) -> Result<(), String> {
         }
     }
     Ok(())
-}
-
-/// A field has one type in all series of its measurement, so each type needs its own.
-const fn value_field(value: &Value<'_>) -> &'static str {
-    match value {
-        Value::Int(_) | Value::Float(_) => VALUE,
-        Value::Bool(_) => "value_bool",
-        _ => "value_text",
-    }
 }
 
 /// Makes a field of each entry of an object, and joins the names with `_`, as Telegraf does.
@@ -291,11 +302,13 @@ fn write_field(line: &mut String, value: &Value<'_>) {
         Value::Bool(flag) => write!(line, "{flag}"),
         Value::Int(number) => write!(line, "{number}"),
         Value::Float(number) => write!(line, "{number:?}"),
-        _ => {
-            let text = to_text(value).replace('\\', "\\\\").replace('"', "\\\"");
-            write!(line, "\"{}\"", text.replace('\n', "\\n"))
-        }
+        _ => return write_string(line, value),
     };
+}
+
+fn write_string(line: &mut String, value: &Value<'_>) {
+    let text = to_text(value).replace('\\', "\\\\").replace('"', "\\\"");
+    let _ = write!(line, "\"{}\"", text.replace('\n', "\\n"));
 }
 
 /// Tells the points of one millisecond apart, and is the same for each retry.
@@ -365,6 +378,19 @@ mod tests {
         let many = r#""k":1,"#.repeat(MAX_FIELDS);
         assert!(line(&format!(r#"{{"p":{{"{long}":1}}}}"#)).is_err());
         assert!(line(&format!(r#"{{"p":{{{many}"l":1}}}}"#)).is_err());
+    }
+
+    #[test]
+    fn metric_that_a_float_would_round_keeps_its_digits() {
+        let metric = |digits: &str| line(&format!(r#"{{"value":{digits}}}"#)).unwrap();
+        assert_eq!(metric("9007199254740992"), r"a\ b value=9007199254740992 7");
+        for digits in [
+            "9007199254740993",
+            "-9007199254740993",
+            "18446744073709551615",
+        ] {
+            assert_eq!(metric(digits), format!(r#"a\ b value_text="{digits}" 7"#));
+        }
     }
 
     #[test]
