@@ -12,7 +12,7 @@ use quorate_model::object::{
 use crate::contract::Kind;
 use crate::definition::{check, connector_of, load};
 use crate::kinds::http::body_escape;
-use crate::kinds::{find_kind, kafka_topic_of, session_of};
+use crate::kinds::{find_kind, kafka_topic_of, retain_warning, session_of};
 use crate::message::Message;
 use crate::rule_test::RuleOutcome;
 use crate::settings::escaping::{self, ESCAPE};
@@ -81,6 +81,17 @@ pub fn leaves_session(old: &ObjectSpec, new: &ObjectSpec) -> bool {
 /// Whether `spec` is an MQTT source, for which the other broker keeps a session.
 pub fn has_session(spec: &ObjectSpec) -> bool {
     spec.kind() == ObjectKind::Source && spec.connector().and_then(session_of).is_some()
+}
+
+/// What is unsafe about the settings of a stored connector.
+pub fn warning(spec: &ObjectSpec) -> Option<&'static str> {
+    let connector = spec.connector()?;
+    if spec.kind() == ObjectKind::Source
+        && let Some(warning) = retain_warning(connector)
+    {
+        return Some(warning);
+    }
+    escaping::warning(connector)
 }
 
 /// Whether `spec` is a Kafka source, whose offsets this cluster stores.
@@ -342,6 +353,29 @@ mod tests {
             RuleOutcome::Output(body) => body,
             RuleOutcome::DeadLetter(_) => String::from("dead"),
             outcome => panic!("{outcome:?}"),
+        }
+    }
+
+    fn bridge(kind: ObjectKind, options: &[(&str, &str)]) -> ObjectSpec {
+        let mut spec = ObjectSpec::new(kind, Vec::new());
+        let connector = spec.connector_mut().unwrap();
+        set_url(connector, kind, "mqtt://host").unwrap();
+        for &(name, value) in options {
+            connector.options.set(name, value);
+        }
+        spec
+    }
+
+    #[test]
+    fn source_warns_if_it_retains_over_mqtt_3() {
+        let v3 = ("protocol", "3.1.1");
+        assert!(warning(&bridge(ObjectKind::Source, &[v3])).is_some());
+        for safe in [
+            bridge(ObjectKind::Source, &[]),
+            bridge(ObjectKind::Source, &[v3, ("retain", "false")]),
+            bridge(ObjectKind::Sink, &[v3]),
+        ] {
+            assert_eq!(warning(&safe), None);
         }
     }
 

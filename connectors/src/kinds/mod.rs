@@ -11,7 +11,7 @@ pub(crate) use self::kafka::kafka_topic_of;
 pub use self::mqtt::attribution::original_client;
 pub(crate) use self::mqtt::republish::passes_clears;
 pub use self::mqtt::republish::{REPUBLISH_URL, SPARKPLUG_CERTIFICATES};
-pub(crate) use self::mqtt::session_of;
+pub(crate) use self::mqtt::{retain_warning, session_of};
 use crate::contract::{Kind, Open, OpenedSink, OpenedSource, Opener};
 use crate::settings::{InvalidSetting, Settings};
 

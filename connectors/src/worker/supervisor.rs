@@ -26,8 +26,9 @@ use super::sink_log::SinkLog;
 use super::source::SourceWorker;
 use crate::contract::{Opener, Unavailable};
 use crate::definition;
+use crate::edit;
 use crate::local_broker::LocalBroker;
-use crate::settings::{Context, MAX_BACKOFF, Share, escaping};
+use crate::settings::{Context, MAX_BACKOFF, Share};
 use crate::sockets::Sockets;
 use crate::sparkplug::is_decoded_by;
 use crate::tenancy::Tenancy;
@@ -437,7 +438,7 @@ impl Task {
         let object = &self.assignment.object;
         let name = self.assignment.tenancy.full_name(object.name.plain());
         let label = format!("{} {name}", object.spec.kind());
-        if let Some(warning) = object.spec.connector().and_then(escaping::warning) {
+        if let Some(warning) = edit::warning(&object.spec) {
             tracing::warn!("{label}: {warning}");
         }
         let host = Arc::clone(&self.shared.host);

@@ -134,6 +134,16 @@ pub(crate) fn session_of(source: &ConnectorSpec) -> Option<(String, u16, Option<
     Some((host.to_ascii_lowercase(), port, client_id))
 }
 
+/// What to tell the operator, if `source` retains values whose changes it cannot recognise.
+pub(crate) fn retain_warning(source: &ConnectorSpec) -> Option<&'static str> {
+    let is_v3 = session_of(source).is_some() && source.options.get(PROTOCOL.name) == Some("3.1.1");
+    let keeps_retain = RETAIN.is_on(&source.options).unwrap_or(false);
+    (is_v3 && keeps_retain).then_some(
+        "the retained messages of this source can become outdated, because MQTT 3.1.1 does not \
+         mark their updates and clears; set `protocol` to 5, or `retain` to false",
+    )
+}
+
 /// What it takes to open a connection.
 #[derive(Clone)]
 struct Dialer {

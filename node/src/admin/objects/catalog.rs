@@ -13,6 +13,7 @@ use quorate_admin::api::{
     Code, ConnectorInfo, MessageCount, ObjectInfo, ObjectPage, ObjectSettings, ObjectStatistics,
     PartitionInfo, PartitionState, Problem, TestOptions, UpdateOptions, WorkerInfo, WorkerState,
 };
+use quorate_connectors::edit::warning;
 use quorate_connectors::escaping;
 use quorate_connectors::schemas::{Preloaded, is_needed_by, preload};
 use quorate_model::access::Tenants;
@@ -472,7 +473,7 @@ fn connector_info(
             .find(is_open)
             .and_then(|info| info.node.clone()),
         worker,
-        warning: escaping::warning(connector).map(str::to_owned),
+        warning: warning(&object.spec).map(str::to_owned),
     })
 }
 

@@ -142,6 +142,7 @@ impl Catalog<'_> {
         let send = async |client: &AdminClient| client.create_object(kind, &settings, test).await;
         let info = consent.request(self.client, self.output, send).await?;
         self.warn_if_failing(&info);
+        self.warn_of_source_settings(&info);
         let text = match kind {
             ObjectType::Stream | ObjectType::Queue if info.original_topics == Some(false) => {
                 format!("created {kind} {name}; clients subscribe to ${kind}/{name}/#")
@@ -191,6 +192,7 @@ impl Catalog<'_> {
             info = self.await_handover(info).await?;
         }
         self.warn_if_failing(&info);
+        self.warn_of_source_settings(&info);
         self.warn_of_removed_topics(&former_topics, &info);
         if settings.original_topics == Some(true) {
             self.output.warning(ORIGINAL_TOPICS);
@@ -207,6 +209,15 @@ impl Catalog<'_> {
             ));
         }
         self.output.outcome(args.json, &info, &text)
+    }
+
+    fn warn_of_source_settings(&self, info: &ObjectInfo) {
+        if self.kind == ObjectType::Source
+            && let Some(connector) = &info.connector
+            && let Some(warning) = &connector.warning
+        {
+            self.output.warning(warning);
+        }
     }
 
     /// A consumer's filter and rights are checked against only the queue's current topics.
