@@ -78,9 +78,25 @@ pub fn leaves_session(old: &ObjectSpec, new: &ObjectSpec) -> bool {
     old.kind() == ObjectKind::Source && before.is_some() && before != after
 }
 
-/// Whether `spec` is an MQTT source, for which the other broker keeps a session.
-pub fn has_session(spec: &ObjectSpec) -> bool {
-    spec.kind() == ObjectKind::Source && spec.connector().and_then(session_of).is_some()
+/// What deleting an MQTT source does to its session on the other broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SessionFate {
+    Discarded,
+    /// Its client ID is configured, so it may already be another source's.
+    Kept,
+}
+
+/// `None` unless `spec` is an MQTT source.
+pub fn session_fate(spec: &ObjectSpec) -> Option<SessionFate> {
+    if spec.kind() != ObjectKind::Source {
+        return None;
+    }
+    let (_, _, client_id) = session_of(spec.connector()?)?;
+    if client_id.is_some() {
+        Some(SessionFate::Kept)
+    } else {
+        Some(SessionFate::Discarded)
+    }
 }
 
 /// What is unsafe about the settings of a stored connector.
@@ -377,6 +393,15 @@ mod tests {
         ] {
             assert_eq!(warning(&safe), None);
         }
+    }
+
+    #[test]
+    fn deleted_source_keeps_the_session_of_a_configured_client_id() {
+        let derived = bridge(ObjectKind::Source, &[]);
+        assert_eq!(session_fate(&derived), Some(SessionFate::Discarded));
+        let configured = bridge(ObjectKind::Source, &[("client_id", "edge")]);
+        assert_eq!(session_fate(&configured), Some(SessionFate::Kept));
+        assert_eq!(session_fate(&bridge(ObjectKind::Sink, &[])), None);
     }
 
     #[test]

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use quorate_admin::api::Problem;
-use quorate_connectors::edit::{forgets_offsets, has_offsets, has_session, leaves_session};
+use quorate_connectors::edit::{
+    SessionFate, forgets_offsets, has_offsets, leaves_session, session_fate,
+};
 use quorate_model::ids::{ObjectId, Offset, TenantId, Timestamp};
 use quorate_model::message_log::objects::{
     Amount, ListRequest, ObjectRequest, ObjectResponse, ObjectSizes, ObjectStats, PendingAction,
@@ -160,11 +162,17 @@ async fn of_deletion(node: &LocalNode, object: &Object) -> Result<Loss, Problem>
     let mut loss = Loss::new(held.messages, |messages| {
         format!("{label} holds {messages}, which deleting it discards")
     });
-    if has_session(&object.spec) {
-        loss.include(Loss::of_unknown_size(format!(
-            "deleting {label} gives up its session on the other broker, and any messages that \
-             wait in it"
-        )));
+    if let Some(fate) = session_fate(&object.spec) {
+        let effect = match fate {
+            SessionFate::Discarded => {
+                "gives up its session on the other broker, and any messages that wait in it"
+            }
+            SessionFate::Kept => {
+                "leaves its session on the other broker, where unread messages wait until it \
+                 expires or its client ID connects again"
+            }
+        };
+        loss.include(Loss::of_unknown_size(format!("deleting {label} {effect}")));
     }
     if has_offsets(&object.spec) {
         loss.include(Loss::of_unknown_size(format!(
