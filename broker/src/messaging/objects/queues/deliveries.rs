@@ -3,6 +3,11 @@
 //! Most clients handle their messages one after another, although they are sent several at once. A
 //! delivery's timeout therefore starts again whenever an earlier one is acknowledged, and a
 //! disconnect counts as a failed attempt only for the oldest.
+//!
+//! A later job may have caused that disconnect, so a job that is running out of attempts is
+//! *isolated*: nothing is sent after it until it has ended. A consumer that crashes always comes back
+//! on a new connection, so one isolation per connection suffices. More would let a backlog of retries
+//! reduce the prefetch to 1.
 
 use std::collections::VecDeque;
 
@@ -19,6 +24,17 @@ pub(super) struct Deliveries {
     /// Those that have timed out. Each keeps its packet ID until the client acknowledges it.
     overdue: usize,
     last_timeout: MonotonicTime,
+    isolation: Isolation,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Isolation {
+    #[default]
+    Available,
+    /// The last of `timed` is isolated.
+    Active,
+    /// A timeout also leads here: a client that ignores a bad job would be idle until the next one.
+    Spent,
 }
 
 /// What a delivery was when it ended.
@@ -32,6 +48,9 @@ impl Deliveries {
     /// How many more messages the consumer may be sent. A timeout frees a place in the prefetch,
     /// because some clients fail a job by never acknowledging it.
     pub(super) fn room(&self, prefetch: usize) -> usize {
+        if self.isolation == Isolation::Active {
+            return 0;
+        }
         let beside_overdue = prefetch.max(MAX_WITH_OVERDUE).saturating_sub(self.overdue);
         prefetch
             .min(beside_overdue)
@@ -58,6 +77,13 @@ impl Deliveries {
         self.timed.push_back((offset, now));
     }
 
+    /// Isolates the delivery that has just been sent, unless the isolation is spent.
+    pub(super) fn isolate_latest(&mut self) {
+        if self.isolation == Isolation::Available {
+            self.isolation = Isolation::Active;
+        }
+    }
+
     pub(super) fn restart_timeout(&mut self, offset: Offset, now: MonotonicTime) {
         if let Some((_, started)) = self.timed.iter_mut().rfind(|(sent, _)| *sent == offset) {
             *started = now;
@@ -68,6 +94,9 @@ impl Deliveries {
         let position = self.timed.iter().position(|(sent, _)| *sent == offset);
         let ended = if let Some(position) = position {
             self.timed.remove(position);
+            if self.isolation == Isolation::Active && position == self.timed.len() {
+                self.isolation = Isolation::Spent;
+            }
             Ended::Timed
         } else {
             self.overdue = self.overdue.saturating_sub(1);
@@ -87,6 +116,7 @@ impl Deliveries {
         self.timed.pop_front();
         self.overdue += 1;
         self.last_timeout = now;
+        self.isolation = Isolation::Spent;
         Some(offset)
     }
 
@@ -132,6 +162,34 @@ mod tests {
             assert_eq!(deliveries.room(1), 0);
             timed_out(&mut deliveries, TIMEOUT_MS);
             assert_eq!(deliveries.room(1), room);
+        }
+    }
+
+    #[test]
+    fn only_one_job_per_connection_is_isolated() {
+        let now = MonotonicTime::from_millis(0);
+        let mut deliveries = sent(2);
+        deliveries.isolate_latest();
+        deliveries.on_ended(Offset::new(0), now);
+        assert_eq!(deliveries.room(10), 0);
+        deliveries.on_ended(Offset::new(1), now);
+        assert_eq!(deliveries.room(10), 10);
+        deliveries.on_sent(Offset::new(2), now);
+        deliveries.isolate_latest();
+        assert_eq!(deliveries.room(10), 9);
+    }
+
+    #[test]
+    fn timeout_ends_or_prevents_the_isolation() {
+        for was_isolated in [true, false] {
+            let mut deliveries = sent(1);
+            if was_isolated {
+                deliveries.isolate_latest();
+            }
+            assert_eq!(timed_out(&mut deliveries, TIMEOUT_MS), [0]);
+            deliveries.on_sent(Offset::new(0), MonotonicTime::from_millis(TIMEOUT_MS));
+            deliveries.isolate_latest();
+            assert_eq!(deliveries.room(10), 9);
         }
     }
 

@@ -172,6 +172,13 @@ struct Buffered {
     is_contested: bool,
 }
 
+impl Queue {
+    /// Whether the job has used up half of its attempts.
+    const fn is_at_risk(&self, delivery: GroupDelivery) -> bool {
+        delivery.failed_attempts.saturating_mul(2) >= self.policy.max_attempts
+    }
+}
+
 impl Member {
     /// How many messages the member can be given now.
     fn room(&self, sessions: &Sessions) -> usize {
@@ -217,9 +224,8 @@ impl Member {
             return true;
         }
         // Probes leave a job the second half of its attempts.
-        let can_spare_attempt = queue.buffer.front().is_some_and(|next| {
-            next.delivery.failed_attempts.saturating_mul(2) < queue.policy.max_attempts
-        });
+        let next = queue.buffer.front();
+        let can_spare_attempt = next.is_some_and(|next| !queue.is_at_risk(next.delivery));
         can_spare_attempt && self.is_probe_due(now)
     }
 
@@ -748,6 +754,7 @@ impl QueueHandler<'_> {
             let settlement = Settlement::Failed(Failure::OUTSIDE_FILTER);
             return state.settle(queue_id, offset, settlement, now);
         }
+        let is_at_risk = queue.is_at_risk(delivery);
         let size = message.memory_size();
         let message = MessageRef::from_shared(&message);
         let mut handler =
@@ -765,6 +772,9 @@ impl QueueHandler<'_> {
         }
         let DeliveryOutcome::Dropped(reason) = outcome else {
             member.deliveries.on_sent(offset, now);
+            if is_at_risk {
+                member.deliveries.isolate_latest();
+            }
             return;
         };
         let settlement = match reason {

@@ -117,6 +117,32 @@ fn crashing_worker_uses_up_the_attempts_of_its_oldest_message_only() {
 }
 
 #[test]
+fn job_that_is_running_out_of_attempts_is_followed_by_none_that_could_crash_its_worker() {
+    run(cluster(1, 1), |sim| {
+        let policy = DeliveryPolicy {
+            ack_timeout_ms: 30_000,
+            ..QUICK
+        };
+        create_queue(sim, policy);
+        let mut publisher = sim.connect(2, "publisher");
+        publisher.publish(&qos1("q/a", b"good"));
+        for id in ["first", "second"] {
+            worker(sim, 2, id).expect_message("q/a", b"good");
+            sim.sleep(SETTLE_MS);
+        }
+        let mut client = worker(sim, 2, "third");
+        let good = client.expect_message("q/a", b"good");
+        assert_eq!(property(&good, "attempt"), 3);
+        publish_numbers(&mut publisher, "q/a", 2);
+        expect_silence(sim, &mut client);
+
+        client.acknowledge(&good.as_publish());
+        client.expect_message("q/a", &[0, 1]);
+        client.expect_message("q/a", &[0, 2]);
+    });
+}
+
+#[test]
 fn slow_worker_withholds_no_job_and_is_disconnected_once_it_has_stalled() {
     run(cluster(1, 2), |sim| {
         create_queue(sim, QUICK);
