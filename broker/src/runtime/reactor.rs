@@ -820,6 +820,7 @@ impl Reactor {
             if !(is_persistent && self.connections.has_queued_qos2(key)) {
                 self.flush_packet_queue(key);
             }
+            self.connections.read_rate_limited(key, &mut self.turn);
             self.look_for_disconnect(key);
         }
     }
@@ -1156,6 +1157,7 @@ impl Reactor {
                 }
             }
             Timer::FailedSocket(key) => {
+                self.connections.read_rate_limited(key, &mut self.turn);
                 self.look_for_disconnect(key);
                 self.lifecycle_handler().abort(key);
             }
@@ -1873,6 +1875,7 @@ impl Reactor {
             }
             // The search overdraws a rate limit, which another user must not be able to cause.
             if self.claim_handler().may_take_over(key) {
+                self.connections.read_rate_limited(previous, &mut self.turn);
                 self.look_for_disconnect(previous);
             }
         }

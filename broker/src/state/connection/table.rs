@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 use mio::event::Event;
 use mio::{Interest, Registry, Token};
 use quorate_auth::Watch;
-use quorate_listener::{LayerCloseReason, WriteStatus, login_reserve};
+use quorate_listener::{LayerCloseReason, Listener, WriteStatus, login_reserve};
 use quorate_model::ids::TenantId;
 use quorate_mqtt::codec::frame::{self, Frame, Split};
 use quorate_mqtt::packet::{ConnAck, Packet};
@@ -504,6 +504,7 @@ impl Connections {
         let deadline = turn.now().plus_millis(linger_ms);
         let connection = lookup(&mut self.slots, key)?;
         let session = connection.session();
+        count_dropped_input(connection, &self.metrics);
         connection.phase = Phase::Closing {
             is_write_shut_down: false,
             deadline,
@@ -546,6 +547,7 @@ impl Connections {
             return;
         };
         let deadline = turn.now().plus_millis(MAX_CLOSE_HOLD_MS);
+        count_dropped_input(connection, &self.metrics);
         connection.phase = Phase::Closing {
             is_write_shut_down: false,
             deadline,
@@ -590,6 +592,7 @@ impl Connections {
     fn take(&mut self, key: ConnectionKey) -> Option<Connection> {
         self.get(key)?;
         let mut connection = self.slots.remove(key.slot);
+        count_dropped_input(&connection, &self.metrics);
         drop_queued(
             &mut connection.sequencer,
             &mut self.queue_budget,
@@ -635,11 +638,7 @@ impl Connections {
             // Schedule a read, and end the connection once the socket has no more input.
             connection.is_half_closed = true;
             self.readable.push(key);
-            let listener = self.listeners[usize::from(connection.listener)].config();
-            let config = &listener.common;
-            let has_rate_limit =
-                config.max_bytes_rate.is_some() || config.max_messages_rate.is_some();
-            if has_rate_limit {
+            if has_rate_limit(&self.listeners[usize::from(connection.listener)]) {
                 turn.set_timer_in(MAX_WILL_HOLDUP_MS, Timer::OverdueWill(key));
             }
             turn.set_timer_in(CLOSE_TIMEOUT_MS, Timer::FailedSocket(key));
@@ -755,10 +754,22 @@ impl Connections {
         input.unwrap_or_default()
     }
 
+    /// Buffers the input that a rate limit has left in the socket of a connection that is about to
+    /// end, so that its messages count as dropped.
+    pub(crate) fn read_rate_limited(&mut self, key: ConnectionKey, turn: &mut Turn) {
+        if let Some(connection) = self.get(key)
+            && connection.session().is_some()
+            && has_rate_limit(&self.listeners[usize::from(connection.listener)])
+        {
+            self.read_ahead(key, turn);
+        }
+    }
+
     /// Frees the unhandled input of a connection, which must be closed before the turn ends.
     pub(crate) fn discard_input(&mut self, key: ConnectionKey) {
         let connection = lookup(&mut self.slots, key);
         if let Some(connection) = connection.filter(|connection| !connection.input.is_empty()) {
+            count_dropped_input(connection, &self.metrics);
             connection.input = Vec::new();
             // What follows in the socket may begin in the middle of a packet.
             connection.sequencer.close();
@@ -1361,6 +1372,7 @@ impl Connections {
     /// Records that the client has gone. The connection closes once its packet queue has drained or
     /// `CLOSE_TIMEOUT_MS` has passed.
     pub(crate) fn defer_close(&mut self, key: ConnectionKey, should_flush: bool, turn: &mut Turn) {
+        count_dropped_input(&self.slots[key.slot], &self.metrics);
         let sequencer = &mut self.slots[key.slot].sequencer;
         if !sequencer.is_closed() {
             sequencer.set_flushing(should_flush);
@@ -1578,6 +1590,25 @@ fn drop_queued(sequencer: &mut Sequencer, budget: &mut PacketQueueBudget, metric
     sequencer.clear(budget);
 }
 
+/// Counts the QoS 0 messages in a client's unhandled input. Must precede the end of its `Connected`
+/// phase and the closing of its sequencer, either of which drops that input.
+fn count_dropped_input(connection: &Connection, metrics: &Metrics) {
+    if connection.session().is_none() || connection.sequencer.is_closed() {
+        return;
+    }
+    let mut input = connection.input.as_slice();
+    let mut lost = 0;
+    while let Ok(Split::Complete { frame, len }) = frame::split(input, usize::MAX) {
+        lost += u64::from(frame.is_publish() && !frame.is_reliable_publish());
+        input = &input[len..];
+    }
+    if lost > 0 {
+        metrics
+            .dropped_disconnected
+            .fetch_add(lost, Ordering::Relaxed);
+    }
+}
+
 /// If `input` is the beginning of a large packet, returns how much more to read.
 fn missing_of_large_packet(input: &[u8]) -> Option<usize> {
     match frame::split(input, usize::MAX) {
@@ -1595,6 +1626,11 @@ fn make_room(buffer: &mut Vec<u8>, wanted_end: usize) -> usize {
         buffer.resize(MAX_READ_BUFFER_BYTES, 0);
     }
     end
+}
+
+fn has_rate_limit(listener: &Listener) -> bool {
+    let config = listener.config();
+    config.common.max_bytes_rate.is_some() || config.common.max_messages_rate.is_some()
 }
 
 fn is_transient(error: &io::Error) -> bool {

@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 use std::num::{NonZeroU16, NonZeroU32};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorate_conf::{ByteSize, ListenerConfig};
@@ -144,6 +145,30 @@ fn rate_limit_does_not_hide_a_disconnect_from_a_takeover() {
     let mut second = broker.connect(&connect);
     second.send_publish(&message("status", QoS::AtMostOnce, b"online"));
     watcher.expect_message("status", b"online");
+}
+
+#[test]
+fn qos_0_messages_that_wait_for_a_rate_limit_at_a_takeover_count_as_dropped() {
+    // The first limit leaves the input in the socket, and the second in the connection's buffer.
+    let mut by_bytes = tcp_listener();
+    by_bytes.common.max_bytes_rate = Some(ByteSize::new(1_000));
+    let mut by_messages = tcp_listener();
+    by_messages.common.max_messages_rate = Some(NonZeroU32::MIN);
+    for listener in [by_bytes, by_messages] {
+        let broker = TestBroker::with_listeners(vec![listener]);
+        let _watcher = broker.watcher("data");
+        let connect = Connect::new(Version::V5, "device");
+        let mut first = broker.connect(&connect);
+        let publish = Packet::Publish(message("data", QoS::AtMostOnce, &[0; 300]));
+        first.send_bytes(&encode_packet(Version::V5, &publish).repeat(50));
+
+        let _second = broker.connect(&connect);
+        let metrics = broker.broker().metrics();
+        wait_until(|| {
+            let dropped = metrics.dropped_disconnected.load(Ordering::Relaxed);
+            dropped > 0 && dropped + metrics.delivered.load(Ordering::Relaxed) == 50
+        });
+    }
 }
 
 #[test]
