@@ -160,6 +160,29 @@ fn invalid_frames_get_the_matching_close_code() {
 }
 
 #[test]
+fn errors_before_login_are_recorded_as_refusals_with_their_details() {
+    let broker = websocket_broker();
+    let mut not_http = connect(broker.address);
+    not_http.write_all(&connect_packet()).unwrap();
+    let mut no_subprotocol = connect(broker.address);
+    let request = format!(
+        "GET {WEBSOCKET_PATH} HTTP/1.1\r\nHost: broker\r\nUpgrade: websocket\r\n\
+         Connection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
+         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
+    );
+    no_subprotocol.write_all(request.as_bytes()).unwrap();
+    let refusals = &broker.broker().metrics().refusals;
+    wait_until(|| refusals.totals().contains(&("handshake", 2)));
+    let failed = refusals.failed_handshakes(&[]);
+    let mut examples = failed[0].1.examples.iter();
+    assert!(examples.any(|(_, detail)| detail.contains("Sec-WebSocket-Protocol")));
+
+    let mut text = open(&broker);
+    text.send(true, Opcode::Text, b"x");
+    wait_until(|| refusals.totals().contains(&("handshake", 3)));
+}
+
+#[test]
 fn invalid_frame_after_login_is_recorded_as_the_disconnect_reason() {
     let text: &[u8] = &[0x81, 0x81, 0, 0, 0, 0, b'x'];
     let too_big: &[u8] = &[0x82, 0xff, 0, 0, 0, 0, 0, 0x20, 0, 0, 0, 0, 0, 0];
