@@ -3,8 +3,8 @@
 //! An operation is *scoped* if the OpenAPI document lists [`TenantParam`] for it. Any other
 //! concerns the whole cluster, so a new operation is closed to tenants until it is declared.
 //!
-//! A change may have only the query parameters that the document lists. Otherwise a misspelt
-//! `tenant` would redirect it to the default tenant.
+//! A request may have only the query parameters that the document lists. Otherwise a misspelt
+//! `tenant` would redirect it to the default tenant, and a misspelt filter would select everything.
 
 use std::collections::BTreeMap;
 
@@ -100,12 +100,9 @@ impl Tenancy {
         listed.iter().any(|name| name == PARAMETER)
     }
 
-    /// Refuses a change that has an unknown query parameter. Like [`named_tenant`], it does not
+    /// Refuses a request that has an unknown query parameter. Like [`named_tenant`], it does not
     /// decode names.
-    fn check_query(&self, head: &Parts) -> Result<(), Problem> {
-        if head.method.is_safe() {
-            return Ok(());
-        }
+    pub(super) fn check_query(&self, head: &Parts) -> Result<(), Problem> {
         let Some(listed) = self.parameters(head) else {
             // The router responds with 404 or 405.
             return Ok(());
@@ -130,7 +127,6 @@ impl Tenancy {
     /// Returns the name of the request's tenant, if its key or its query gives one. No refusal
     /// depends on whether a tenant exists. `is_public` means that the path needs no key.
     pub(super) fn select(&self, head: &Parts, is_public: bool) -> Result<TenantParam, Problem> {
-        self.check_query(head)?;
         let named = named_tenant(&head.uri)?;
         let identity = head.extensions.get::<Identity>();
         let Some(own) = identity.and_then(|identity| identity.tenant.clone()) else {
@@ -204,6 +200,7 @@ mod tests {
             expires: None,
             tenant: own.map(str::to_owned),
         });
+        tenancy.check_query(&head).map_err(|problem| problem.code)?;
         let selected = tenancy.select(&head, false);
         let selected = selected.map_err(|problem| problem.code)?;
         Ok(selected.tenant)
@@ -228,13 +225,15 @@ mod tests {
     }
 
     #[test]
-    fn change_with_an_unknown_parameter_is_refused() {
+    fn request_with_an_unknown_parameter_is_refused() {
         for line in [
             "POST /users?Tenant=b",
             "POST /users?%74enant=b",
             "POST /users?name=a",
             "DELETE /users?name=a&tenant_id=b",
             "DELETE /users/a?dry_run",
+            "GET /users/a?tennant=b",
+            "HEAD /users/all?name=a",
         ] {
             assert_eq!(select(None, line), Err(Code::Usage), "{line}");
         }
@@ -242,7 +241,7 @@ mod tests {
             "POST /users?",
             "DELETE /users?name=a=b&tenant=b&",
             "DELETE /users/a?force=true&tenant=default",
-            "GET /users/a?cache=1",
+            "GET /users/a?force=true&tenant=b",
         ] {
             assert!(select(None, line).is_ok(), "{line}");
         }

@@ -117,6 +117,7 @@ async fn bad_requests_return_a_problem_body() {
         (get("/api/v1/node/join"), 405),
         (get("/api/v1/clients?limit=many"), 400),
         (get("/api/v1/clients?limit=0"), 400),
+        (get("/api/v1/openapi.json?tennant=a"), 400),
         (post("/api/v1/node/join", "{"), 400),
         (post("/api/v1/node/join", "{}"), 422),
         (

@@ -206,8 +206,9 @@ const API_INTRODUCTION: &str = "\
 Every node serves this API on `admin.sock` in its data directory and over HTTP on `admin.bind`,
 where it needs [an API key](../guides/admin-api.md). Request and response bodies are JSON unless
 noted. Every POST other than an import needs `Content-Type: application/json`, even without a body.
-The OpenAPI description is at `/api/v1/openapi.json`. A POST, PATCH or DELETE gets status 400 if it
-has a query parameter that is not listed for it, other than `force` and `tenant=default`.
+The OpenAPI description is at `/api/v1/openapi.json`. A request gets status 400 if it has a query
+parameter that is not listed for it, other than `force` and `tenant=default`. Probes, `/metrics` and
+`GET /api/v1/login/oidc` ignore such a parameter.
 
 A *core* is a Raft member that stores the cluster state and the *message log*, which holds messages
 for persistent sessions and is separate from the Raft log of the cluster state. A session's
