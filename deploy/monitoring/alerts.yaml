@@ -255,6 +255,19 @@ groups:
   # scrape with an API key.
   - name: quorate-streams-and-queues
     rules:
+      # No key can be confirmed without a quorum, which has its own alert.
+      - alert: QuorateTenantsNotMonitored
+        expr: |
+          max by (job, namespace) (quorate_scrape_omits_tenants) > 0
+          and on (job) quorate_raft_has_leader == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: No alert covers the tenants of {{ $labels.job }}.
+          description: >-
+            The scrape has no API key, or one that has expired or is revoked. Create one with
+            `quorate api-key create --role viewer`, and set it as the job's `authorization`.
+
       - alert: QuorateObjectFull
         expr: max by (job, namespace, tenant, kind, name) (quorate_object_full) > 0
         labels: { severity: critical }

@@ -103,3 +103,18 @@ tests:
             exp_annotations:
               summary: The sink s of tenant acme in east keeps failing.
               description: Run `quorate sink show s --tenant acme` for the last error.
+
+  - name: a scrape that omits tenants alerts, unless the cluster has no quorum
+    interval: 1m
+    input_series:
+      - { series: 'quorate_scrape_omits_tenants{job="east", instance="a"}', values: 1x11 }
+      - { series: 'quorate_raft_has_leader{job="east", instance="a"}', values: 1x11 }
+      - { series: 'quorate_scrape_omits_tenants{job="west", instance="a"}', values: 0x11 }
+      - { series: 'quorate_raft_has_leader{job="west", instance="a"}', values: 1x11 }
+      - { series: 'quorate_scrape_omits_tenants{job="north", instance="a"}', values: 1x11 }
+      - { series: 'quorate_raft_has_leader{job="north", instance="a"}', values: 0x11 }
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="QuorateTenantsNotMonitored", alertstate="firing"})
+        eval_time: 11m
+        exp_samples:
+          - { labels: '{job="east"}', value: 1 }

@@ -68,6 +68,12 @@ impl Exporter {
                     [(NO_LABELS, ConstGauge::new(skew_ms as f64 / 1_000.0))],
                 );
             }
+            scrape.gauge(
+                "quorate_scrape_omits_tenants",
+                "1 if the cluster has tenants, and this scrape omits them for lack of a valid API \
+                 key.",
+                u64::from(audience.omits_tenants()),
+            );
             process_metrics(scrape, self.started_at);
         }
         objects::metrics(scrape, node, audience);

@@ -43,6 +43,10 @@ impl Audience {
         }
     }
 
+    pub(super) fn omits_tenants(&self) -> bool {
+        self.scraper == Scraper::Anonymous && !self.tenants.is_empty()
+    }
+
     /// The labels that name an object. `None` if the scrape must not show it.
     pub(super) fn labels(&self, name: &ObjectName) -> Option<Labels> {
         let tenant = name.tenant();

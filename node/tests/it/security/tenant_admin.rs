@@ -110,6 +110,7 @@ fn metrics_show_a_tenant_only_to_itself_and_the_operator() {
     let expected = [
         r#"name="acme-jobs",tenant="acme""#,
         r#"quorate_tenant_sessions{tenant="initech"}"#,
+        "quorate_scrape_omits_tenants 0",
     ];
     wait_for_text(&expected, || Ok(scrape(operator.key.expose())));
 
@@ -118,6 +119,7 @@ fn metrics_show_a_tenant_only_to_itself_and_the_operator() {
     assert!(!own.contains("initech") && !own.contains("quorate_node_info"));
     let anonymous = scrape("invalid");
     assert_contains(&anonymous, "quorate_node_info");
+    assert_contains(&anonymous, "quorate_scrape_omits_tenants 1");
     assert!(!anonymous.contains("acme") && !anonymous.contains("initech"));
 }
 
