@@ -26,7 +26,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether the request uploads a file as `text/plain`, with the higher limit on its size.
+/// Whether the request uploads a text file, with the higher limit on its size.
 pub fn is_import(head: &Parts) -> bool {
     head.method == Method::POST && head.uri.path().ends_with("/import")
 }

@@ -29,6 +29,9 @@ const LOGIN_PATHS: [&str; 4] = [
     "/api/v1/login/oidc/finish",
 ];
 
+/// Imports accept this as well as `text/plain`, which some client generators cannot send.
+pub(super) const FILE_MEDIA_TYPE: &str = "application/octet-stream";
+
 pub fn is_login_path(path: &str) -> bool {
     LOGIN_PATHS.contains(&path)
 }
@@ -58,8 +61,8 @@ pub(super) fn router(handlers: OpenApiRouter) -> (Router, Tenancy) {
     (router, Tenancy::new(&openapi))
 }
 
-/// Adds the Bearer scheme, missing descriptions, and the errors that follow from an operation's
-/// method and path.
+/// Adds the Bearer scheme, missing descriptions, and the media types and errors that follow from an
+/// operation's method and path.
 fn complete_document(openapi: &mut Value) {
     openapi["components"]["securitySchemes"]["bearer"] = json!({
         "type": "http",
@@ -75,6 +78,10 @@ fn complete_document(openapi: &mut Value) {
                 continue;
             };
             describe_responses(operation);
+            if is_import {
+                let schema = json!({ "type": "string", "format": "binary" });
+                operation["requestBody"]["content"][FILE_MEDIA_TYPE] = json!({ "schema": schema });
+            }
             if !is_probe && !is_login {
                 operation["security"] = json!([{ "bearer": [] }]);
             }

@@ -26,7 +26,7 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::body::{drain_on_drop, is_import, read_import};
 use super::http_error::{HttpError, MAX_BODY_BYTES};
-use super::router::{METRICS_PATH, PROBE_PATHS, is_login_path, router};
+use super::router::{FILE_MEDIA_TYPE, METRICS_PATH, PROBE_PATHS, is_login_path, router};
 use super::tenancy::{self, Tenancy};
 use super::tenant_limits::{MAX_IMPORT_BYTES, TenantLimits};
 use crate::api::{
@@ -453,7 +453,9 @@ fn check_body_headers(head: &Parts) -> Result<(), HttpError> {
     };
     let media_type = head.headers.get(CONTENT_TYPE);
     let media_type = media_type.and_then(|value| value.to_str().ok()?.split(';').next());
-    let is_expected = media_type.is_some_and(|found| found.trim().eq_ignore_ascii_case(expected));
+    let is_type =
+        |name: &str| media_type.is_some_and(|found| found.trim().eq_ignore_ascii_case(name));
+    let is_expected = is_type(expected) || (is_import(head) && is_type(FILE_MEDIA_TYPE));
     if head.method == Method::POST && !is_expected {
         return Err(HttpError::invalid_request(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,

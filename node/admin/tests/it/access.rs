@@ -115,6 +115,20 @@ async fn import_is_read_only_after_authentication() {
 }
 
 #[tokio::test]
+async fn only_an_import_accepts_an_octet_stream() {
+    let mut server = TestServer::start().await;
+    for (path, status) in [("/api/v1/users/import", 200), ("/api/v1/node/leave", 415)] {
+        let request = Request::post(path)
+            .header("Content-Type", "application/octet-stream")
+            .body(Body::from("x"));
+        let response = server.service.respond(Peer::Socket, request.unwrap()).await;
+        assert_eq!(response.status().as_u16(), status, "{path}");
+    }
+    assert_eq!(server.node.calls(), ["import 1"]);
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn key_revoked_during_an_upload_imports_nothing() {
     let mut server = TestServer::start().await;
     let node = Arc::clone(&server.node);

@@ -206,6 +206,7 @@ const API_INTRODUCTION: &str = "\
 Every node serves this API on `admin.sock` in its data directory and over HTTP on `admin.bind`,
 where it needs [an API key](../guides/admin-api.md). Request and response bodies are JSON unless
 noted. Every POST other than an import needs `Content-Type: application/json`, even without a body.
+An import takes UTF-8 text, as `text/plain` or `application/octet-stream`.
 The OpenAPI description is at `/api/v1/openapi.json`. A request gets status 400 if it has a query
 parameter that is not listed for it, other than `force` and `tenant=default`. Probes, `/metrics` and
 `GET /api/v1/login/oidc` ignore such a parameter.
