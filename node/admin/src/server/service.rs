@@ -305,7 +305,9 @@ impl AdminService {
         } else if head.uri.path() == METRICS_PATH && *peer != Peer::Socket {
             self.identify_scraper(head).await;
         }
-        if !ignores_unknown_parameters(peer, head) {
+        // Load balancers, scrapers and identity providers add parameters of their own.
+        let is_public_read = is_read(head) && is_public(head);
+        if !is_public_read {
             self.tenancy.check_query(head)?;
         }
         let tenant = self.tenancy.select(head, is_public(head))?;
@@ -350,13 +352,6 @@ fn is_public(head: &Parts) -> bool {
     let path = head.uri.path();
     // The console's files hold no data. It logs in and calls the API like any other client.
     PROBE_PATHS.contains(&path) || is_login_path(path) || is_console(head)
-}
-
-/// Load balancers, scrapers and identity providers add parameters of their own to public paths.
-/// A forwarded read has been checked by the node that received it, unless that runs 0.3, whose
-/// console sends `limit` with every list.
-fn ignores_unknown_parameters(peer: &Peer, head: &Parts) -> bool {
-    is_read(head) && (is_public(head) || matches!(peer, Peer::Forwarded { .. }))
 }
 
 fn is_console(head: &Parts) -> bool {
@@ -476,30 +471,6 @@ mod tests {
         assert_eq!(uri.query(), Some("name=force=true&b=%26"));
         assert!(!take_discard_options(&mut uri).unwrap().force);
         assert!(take_discard_options(&mut Uri::from_static("/a?force=no")).is_err());
-    }
-
-    #[test]
-    fn only_public_and_forwarded_reads_ignore_unknown_parameters() {
-        let forwarded = Peer::Forwarded {
-            node: String::from("replicant1"),
-            address: None,
-        };
-        let direct = Peer::Tcp(IpAddr::from([10, 0, 0, 1]));
-        for (peer, method, uri, expected) in [
-            (&direct, "GET", "/readyz?probe=1", true),
-            (&direct, "GET", "/metrics?format=text", true),
-            (&direct, "GET", "/console/?code=a&state=b", true),
-            (&forwarded, "GET", "/api/v1/tokens?limit=50", true),
-            (&direct, "GET", "/api/v1/tokens?limit=50", false),
-            (&Peer::Socket, "GET", "/api/v1/tokens?limit=50", false),
-            (&forwarded, "POST", "/api/v1/users?tennant=a", false),
-            (&direct, "POST", "/api/v1/login?tennant=a", false),
-        ] {
-            let request = Request::builder().method(method).uri(uri);
-            let (head, ()) = request.body(()).unwrap().into_parts();
-            let found = ignores_unknown_parameters(peer, &head);
-            assert_eq!(found, expected, "{peer:?} {method} {uri}");
-        }
     }
 
     #[test]

@@ -20,6 +20,9 @@ pub(super) const PARAMETER: &str = "tenant";
 /// Every operation accepts these, because clients add them without regard to the operation.
 const COMMON_PARAMETERS: [&str; 2] = [PARAMETER, "force"];
 
+/// Every read accepts this, because the console of 0.3 sends it with lists that have no pages too.
+const V3_READ_PARAMETER: &str = "limit";
+
 /// Knows the query parameters of each operation, and so which operations are scoped.
 #[derive(Debug)]
 pub(super) struct Tenancy {
@@ -111,7 +114,8 @@ impl Tenancy {
         for pair in pairs.filter(|pair| !pair.is_empty()) {
             let name = pair.split_once('=').map_or(pair, |(name, _)| name);
             let is_listed = listed.iter().any(|known| known == name);
-            if !is_listed && !COMMON_PARAMETERS.contains(&name) {
+            let is_from_v3 = head.method.is_safe() && name == V3_READ_PARAMETER;
+            if !is_listed && !is_from_v3 && !COMMON_PARAMETERS.contains(&name) {
                 let hint = if listed.is_empty() {
                     String::from("this operation takes no query parameters")
                 } else {
@@ -232,6 +236,7 @@ mod tests {
             "POST /users?name=a",
             "DELETE /users?name=a&tenant_id=b",
             "DELETE /users/a?dry_run",
+            "DELETE /users?limit=1",
             "GET /users/a?tennant=b",
             "HEAD /users/all?name=a",
         ] {
@@ -242,6 +247,7 @@ mod tests {
             "DELETE /users?name=a=b&tenant=b&",
             "DELETE /users/a?force=true&tenant=default",
             "GET /users/a?force=true&tenant=b",
+            "GET /users/all?limit=50",
         ] {
             assert!(select(None, line).is_ok(), "{line}");
         }

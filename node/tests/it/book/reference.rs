@@ -208,8 +208,8 @@ where it needs [an API key](../guides/admin-api.md). Request and response bodies
 noted. Every POST other than an import needs `Content-Type: application/json`, even without a body.
 An import takes UTF-8 text, as `text/plain` or `application/octet-stream`.
 The OpenAPI description is at `/api/v1/openapi.json`. A request gets status 400 if it has a query
-parameter that is not listed for it, other than `force` and `tenant=default`. Probes, `/metrics` and
-`GET /api/v1/login/oidc` ignore such a parameter.
+parameter that is not listed for it, other than `force`, `tenant=default`, and `limit` on a read.
+Probes, `/metrics` and `GET /api/v1/login/oidc` ignore such a parameter.
 
 A *core* is a Raft member that stores the cluster state and the *message log*, which holds messages
 for persistent sessions and is separate from the Raft log of the cluster state. A session's
