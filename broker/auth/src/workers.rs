@@ -629,7 +629,7 @@ impl Workers {
                 ),
                 Err(error) => {
                     self.stats.jwks_errors.fetch_add(1, Ordering::Relaxed);
-                    tracing::warn!(%error, "cannot fetch auth.jwt.jwks_url; keeping the old keys");
+                    tracing::warn!(%error, "cannot get keys from auth.jwt.jwks_url");
                     (Refusal::Unavailable, interval.min(FETCH_RETRY_INTERVAL))
                 }
             };

@@ -35,6 +35,8 @@ use crate::template::Template;
 /// How far the issuer's clock may be ahead. `exp` gets no leeway.
 const LEEWAY_MS: u64 = 10_000;
 const WRONG_SIGNATURE: TokenError = TokenError::Invalid("wrong signature or algorithm");
+const NO_USABLE_KEY: &str = "the key set has no signing key of RSA (2048 to 8192 bits), P-256, \
+    P-384 or Ed25519, so it admits no client";
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a key must be missing from the key set before its clients are disconnected, unless
 /// `auth.jwt.jwks_refresh` is shorter.
@@ -267,7 +269,8 @@ impl Jwt {
         self.config.jwks_refresh.get().min(MISSING_KEY_GRACE)
     }
 
-    /// Fetches the key set from `auth.jwt.jwks_url`. On error, the previous keys stay in effect.
+    /// Fetches the key set from `auth.jwt.jwks_url`. If that fails, the previous keys stay in effect.
+    /// A set without a usable key replaces them, and is an error too.
     pub(crate) async fn fetch_keys(&self) -> Result<(), String> {
         let Some((server, uri)) = &self.key_server else {
             return Ok(());
@@ -280,9 +283,16 @@ impl Jwt {
         if response.status() != StatusCode::OK {
             return Err(format!("unexpected status {}", response.status()));
         }
-        let keys = parse_key_set(response.body()).ok_or("the response is not a key set")?;
+        self.store_key_set(response.body())
+    }
+
+    fn store_key_set(&self, json: &[u8]) -> Result<(), String> {
+        let keys = parse_key_set(json).ok_or("the response is not a key set")?;
         let mut fetched = self.fetched_keys.lock();
         *fetched = Arc::new(fetched.followed_by(keys, Instant::now(), self.grace()));
+        if fetched.current().keys.is_empty() {
+            return Err(NO_USABLE_KEY.to_owned());
+        }
         Ok(())
     }
 

@@ -183,6 +183,19 @@ fn key_set_restricts_its_keys() {
 }
 
 #[test]
+fn key_set_without_a_usable_key_is_an_error() {
+    let usable = json!([{"kty": "RSA", "n": RSA_MODULUS, "e": "AQAB"}]);
+    let jwt = with_key_set(&usable);
+    let store = |keys: &Value| jwt.store_key_set(json!({ "keys": keys }).to_string().as_bytes());
+    for keys in [json!([]), json!([{"kty": "EC", "crv": "P-521"}])] {
+        assert_eq!(store(&keys), Err(NO_USABLE_KEY.to_owned()));
+        assert_eq!(verify(&jwt, RS256), Err(TokenError::UnknownKey));
+    }
+    assert_eq!(store(&usable), Ok(()));
+    assert_eq!(verify(&jwt, RS256), Ok(()));
+}
+
+#[test]
 fn claims_are_checked() {
     let jwt = verifier(|config| {
         config.secret = Some(Secret::new(SECRET));
