@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | 204 | Allow |
 //! | 200 | As its `result` says: `allow`, `deny` or `ignore` |
-//! | 4xx | Pass on to the next authenticator |
+//! | 4xx, except 408 and 429 | Pass on to the next authenticator |
 //! | Anything else | A failure of the backend, which denies |
 
 use bytes::Bytes;
@@ -212,6 +212,10 @@ fn interpret(
                 Some(Some("ignore")) | None => return Ok(Answer::Pass),
                 Some(_) => return Err("`result` is not allow, deny or ignore".to_owned()),
             }
+        }
+        // These say nothing about the login, which the backend might have denied.
+        status @ (StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS) => {
+            return Err(format!("overloaded, with status {status}"));
         }
         status if status.is_client_error() => return Ok(Answer::Pass),
         status => return Err(format!("unexpected status {status}")),
@@ -428,6 +432,8 @@ mod tests {
             (200, "{}", Some(Answer::Pass)),
             (403, r#"{"result":"allow"}"#, Some(Answer::Pass)),
             (500, r#"{"result":"allow"}"#, None),
+            (408, "", None),
+            (429, "", None),
             (302, "", None),
             (200, "allow", None),
             (200, r#"{"result":true}"#, None),
