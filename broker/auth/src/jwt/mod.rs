@@ -442,8 +442,12 @@ fn secret_key(text: &str, is_base64: bool) -> Result<Key, &'static str> {
         let decoded = decoded.or_else(|_| BASE64URL_NOPAD.decode(unpadded));
         bytes = decoded.map_err(|_| "not valid base64, although secret_base64 is true")?;
     }
+    let decoded = String::from_utf8_lossy(&bytes);
+    let is_public = decoded.contains("PUBLIC KEY-----") || decoded.contains("CERTIFICATE-----");
     if bytes.is_empty() {
         Err("must not be empty")
+    } else if is_public {
+        Err("anyone could sign tokens with a public key as the secret; use auth.jwt.public_key")
     } else {
         Ok(Key::secret(bytes))
     }

@@ -129,6 +129,13 @@ fn rsa_key_cannot_be_used_as_a_secret() {
 }
 
 #[test]
+fn public_key_is_refused_as_the_configured_secret() {
+    assert!(secret_key(RSA_PEM, false).is_err());
+    assert!(secret_key(&encode(RSA_PEM), true).is_err());
+    assert!(secret_key("-----BEGIN CERTIFICATE-----", false).is_err());
+}
+
+#[test]
 fn elliptic_curve_keys_come_from_keys_certificates_and_key_sets() {
     let random = SystemRandom::new();
     let claims = json!({"sub": "alice"});
