@@ -60,7 +60,8 @@ fn parse_entry(entry: &Value) -> Option<Rule> {
     let entry = Entry::deserialize(entry).ok()?;
     let permission = parse_permission(&entry.permission)?;
     let action = parse_action(&entry.action)?;
-    let mut rule = Rule::new(permission, action, parse_topic(&entry.topic)?);
+    let topic = parse_topic(permission, &entry.topic)?;
+    let mut rule = Rule::new(permission, action, topic);
     if let Some(levels) = entry.qos {
         rule.qos = levels.into_iter().map(qos_level).collect::<Option<_>>()?;
     }
@@ -73,11 +74,7 @@ pub(crate) fn parse_row(row: &RuleRow<'_>) -> Result<Rule, &'static str> {
     let permission = permission.ok_or("a rule's permission is not allow or deny")?;
     let action = parse_action(row.action);
     let action = action.ok_or("a rule's action is not publish, subscribe or all")?;
-    let topic = match (permission, row.topic) {
-        // `#` does not match topics that start with `$`, which a later rule could then allow.
-        (Permission::Deny, "#") => Some(RuleTopic::Any),
-        (_, topic) => parse_topic(topic),
-    };
+    let topic = parse_topic(permission, row.topic);
     let topic = topic.ok_or("a rule's topic is not a filter, or has an unknown placeholder")?;
     let mut rule = Rule::new(permission, action, topic);
     // A column that is an array comes in brackets.
@@ -128,7 +125,8 @@ fn parse_topic_lists(lists: &Value) -> Option<Vec<Rule>> {
         (Action::All, lists.all),
     ] {
         for topic in topics {
-            rules.push(Rule::new(Permission::Allow, action, parse_topic(&topic)?));
+            let topic = parse_topic(Permission::Allow, &topic)?;
+            rules.push(Rule::new(Permission::Allow, action, topic));
         }
     }
     // Unlike the list form, this one leaves nothing to the cluster's rules.
@@ -136,7 +134,11 @@ fn parse_topic_lists(lists: &Value) -> Option<Vec<Rule>> {
     Some(rules)
 }
 
-fn parse_topic(text: &str) -> Option<RuleTopic> {
+fn parse_topic(permission: Permission, text: &str) -> Option<RuleTopic> {
+    // `#` does not match topics that start with `$`, which a later rule could then allow.
+    if matches!((permission, text), (Permission::Deny, "#")) {
+        return Some(RuleTopic::Any);
+    }
     match text.strip_prefix("eq ") {
         Some(literal) => RuleTopic::literal(literal).ok(),
         None => RuleTopic::filter(text).ok(),
@@ -173,6 +175,19 @@ mod tests {
         assert_eq!(parse(Some(&acl)), Ok(Some(expected)));
         assert_eq!(parse(Some(&json!([]))), Ok(Some(Vec::new())));
         assert_eq!(parse(None), Ok(None));
+    }
+
+    #[test]
+    fn only_a_denial_of_all_topics_includes_the_reserved_ones() {
+        let acl = json!([
+            {"permission": "allow", "action": "publish", "topic": "#"},
+            {"permission": "deny", "action": "all", "topic": "#"},
+        ]);
+        let expected = vec![
+            allow(Action::Publish, "#"),
+            Rule::new(Permission::Deny, Action::All, RuleTopic::Any),
+        ];
+        assert_eq!(parse(Some(&acl)), Ok(Some(expected)));
     }
 
     #[test]
