@@ -52,7 +52,11 @@ pub async fn read_at_least(body: &mut Body, bytes: usize) -> Result<Vec<u8>, Htt
 
 /// Reads the whole body of a request that is not an import.
 pub async fn read_small_body(body: Body) -> Result<Vec<u8>, HttpError> {
-    let read = timeout(BODY_TIMEOUT, read_all(body, MAX_BODY_BYTES)).await;
+    read_body(body, MAX_BODY_BYTES).await
+}
+
+pub(super) async fn read_body(body: Body, limit: usize) -> Result<Vec<u8>, HttpError> {
+    let read = timeout(BODY_TIMEOUT, read_all(body, limit)).await;
     read.map_err(|_| timed_out())?
 }
 

@@ -24,7 +24,7 @@ use hyper_util::service::TowerToHyperService;
 use tokio::sync::Semaphore;
 use utoipa_axum::router::OpenApiRouter;
 
-use super::body::{drain_on_drop, is_import, read_import};
+use super::body::{drain_on_drop, is_import, read_body, read_import};
 use super::http_error::{HttpError, MAX_BODY_BYTES};
 use super::router::{FILE_MEDIA_TYPE, METRICS_PATH, PROBE_PATHS, is_login_path, router};
 use super::tenancy::{self, Tenancy};
@@ -207,8 +207,6 @@ impl AdminService {
             let (text, permit) = self.start_import(&head, body).await?;
             import_permit = Some(permit);
             body = Body::from(text);
-            // The key may have been revoked during the upload, whose pace the caller controls.
-            self.admit(&peer, &mut head).await?;
         }
         let is_known = peer == Peer::Socket || head.extensions.get::<Identity>().is_some();
         let is_audited = needs_admin(&head) || head.uri.path() == TOPIC_TREE_PATH;
@@ -216,10 +214,12 @@ impl AdminService {
         let mut change_permit = None;
         if must_finish {
             change_permit = Some(self.start_change(&head).await?);
-            // A tenant can prolong its own wait, until after its key has been revoked.
-            if confinement(&head).is_some() && head.uri.path() != PUBLISH_PATH {
-                self.admit(&peer, &mut head).await?;
-            }
+            body = Body::from(read_body(body, body_limit(&head)).await?);
+        }
+        // The key may have been revoked during the waits for a permit and for the body, both of
+        // which the caller can prolong.
+        if must_finish || is_import(&head) {
+            self.admit(&peer, &mut head).await?;
         }
         let limit = DefaultBodyLimit::max(body_limit(&head));
         head.extensions.insert(peer);

@@ -9,7 +9,6 @@ use axum::body::Body;
 use axum::http::Request;
 use futures::{FutureExt, stream};
 use quorate_admin::Peer;
-use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
@@ -148,15 +147,39 @@ async fn key_revoked_during_an_upload_imports_nothing() {
 }
 
 #[tokio::test]
+async fn key_revoked_before_the_end_of_the_body_changes_nothing() {
+    let mut server = TestServer::start().await;
+    let forwarded = Peer::Forwarded {
+        node: "rep1@h".to_owned(),
+        address: None,
+    };
+    for peer in [Peer::Tcp(server.address.ip()), forwarded] {
+        server.node.is_revoked.store(false, Ordering::Relaxed);
+        let node = Arc::clone(&server.node);
+        let body = Body::from_stream(stream::once(async move {
+            node.is_revoked.store(true, Ordering::Relaxed);
+            io::Result::Ok(r#"{"core":"a@b","wipe":false}"#)
+        }));
+        let request = Request::post("/api/v1/node/join")
+            .header("Authorization", "Bearer admin")
+            .header("Content-Type", "application/json")
+            .body(body);
+        let response = server.service.respond(peer, request.unwrap()).await;
+        assert_eq!(response.status().as_u16(), 401);
+    }
+    assert!(server.node.calls().is_empty());
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn change_finishes_after_its_caller_has_gone() {
     let mut server = TestServer::start().await;
-    let (sender, receiver) = oneshot::channel::<&'static str>();
     let request = Request::post("/api/v1/node/join")
         .header("Content-Type", "application/json")
-        .body(Body::from_stream(stream::once(receiver)));
+        .body(Body::from(r#"{"core":"a@b","wipe":false}"#));
     let response = server.service.respond(Peer::Socket, request.unwrap());
     assert!(response.now_or_never().is_none());
-    sender.send(r#"{"core":"a@b","wipe":false}"#).unwrap();
+    assert!(server.node.calls().is_empty());
     let finished = timeout(Duration::from_secs(30), async {
         while server.node.calls().is_empty() {
             yield_now().await;

@@ -51,15 +51,15 @@ async fn oversized_body_is_rejected() {
 #[tokio::test]
 async fn response_before_the_body_keeps_the_connection() {
     let mut server = TestServer::start().await;
-    for (key, path, status) in [
-        ("wrong", "node/join", 401),
-        ("viewer", "node/join", 403),
-        ("admin", "unknown", 404),
+    for (key, line, status) in [
+        ("wrong", "POST /api/v1/node/join", 401),
+        ("viewer", "POST /api/v1/node/join", 403),
+        ("admin", "GET /api/v1/unknown", 404),
         // This handler ignores its body.
-        ("admin", "node/leave", 200),
+        ("admin", "GET /api/v1/clients", 200),
     ] {
         let head = format!(
-            "POST /api/v1/{path} HTTP/1.1\r\nAuthorization: Bearer {key}\r\n\
+            "{line} HTTP/1.1\r\nAuthorization: Bearer {key}\r\n\
              Content-Type: application/json\r\nContent-Length: 2\r\n\r\n"
         );
         let mut stream = TcpStream::connect(server.address).await.unwrap();
