@@ -77,8 +77,10 @@ async fn create_backup(State(node): HandlerState, caller: Caller) -> Result<Resp
             rest = parts.recv().await?;
         }
         let part = rest.split_to(rest.len().min(MAX_PART_BYTES));
-        Some((Ok::<_, !>(part), (parts, rest)))
+        Some((part, (parts, rest)))
     });
+    // The caller controls the pace of the download, so it could outlast its key.
+    let body = body.map(move |part| node.check_caller(&caller).map(|()| part));
     Ok((
         [(CONTENT_TYPE, "application/octet-stream")],
         Body::from_stream(body.fuse()),

@@ -434,7 +434,12 @@ async fn revert(
     command: Command,
     cause: &str,
 ) -> Problem {
-    match node.commit(caller, "config.revert", target, command).await {
+    // A failed change must be undone even if its key has been revoked since.
+    let caller = Caller {
+        key: None,
+        ..caller.clone()
+    };
+    match node.commit(&caller, "config.revert", target, command).await {
         Ok((revision, _)) => {
             await_everywhere(node, revision).await;
             Problem::usage(format!("{cause}; the change was undone"))

@@ -255,7 +255,7 @@ fn unverifiable_key() -> Problem {
         .with_hint("use a node that has a quorum, or this node's admin socket")
 }
 
-fn invalid_key() -> Problem {
+pub(super) fn invalid_key() -> Problem {
     let error = "the API key is invalid, expired or revoked";
     Problem::new(Code::Unauthenticated, error)
         .with_hint("check QUORATE_API_KEY, or create a key on a core: quorate api-key create")

@@ -29,7 +29,7 @@ use tokio::time::{Instant, timeout};
 use utoipa_axum::router::OpenApiRouter;
 
 use super::access::{confirm, from_failed_proposal, try_again};
-use super::caller::Caller;
+use super::caller::{Caller, check_still_valid};
 use super::file_status::FileStatus;
 use super::members::{Members, NodeAction, Query};
 use super::messaging::paging::SearchQueue;
@@ -347,6 +347,16 @@ impl LocalNode {
         readable.unwrap_or(target)
     }
 
+    /// Fails if the caller's key has ended since its request was admitted. A handler can wait for
+    /// long, and a caller can prolong that with other requests.
+    pub(super) fn check_caller(&self, caller: &Caller) -> Result<(), Problem> {
+        let Some(key) = caller.key else {
+            return Ok(());
+        };
+        let now = self.cluster.clock().now();
+        self.view(|view| check_still_valid(key, view, now))?
+    }
+
     /// Commits `command` together with its audit entry, and waits until this node has applied it.
     /// A rejected command leaves no entry. Needs a core.
     pub(super) async fn commit(
@@ -357,6 +367,7 @@ impl LocalNode {
         command: Command,
     ) -> Result<(Revision, Reply), Problem> {
         self.core()?;
+        self.check_caller(caller)?;
         let record = self.audit_record(caller, action, target);
         // A viewer's logins and logouts are only logged: repeating them would flush the audit log.
         let is_audited = caller.identity.role == AdminRole::Admin;

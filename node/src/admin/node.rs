@@ -84,6 +84,7 @@ async fn join(
         may_wipe: request.wipe,
     };
     check_own_messages(&node, caller.clone(), request.wipe).await?;
+    node.check_caller(&caller)?;
     // Once this succeeds, `operation` reports this join and never an earlier operation.
     let result = core.join(options).await;
     result.map_err(|error| problems::from_join_error(&error))?;
