@@ -8,10 +8,11 @@ use parking_lot::Mutex;
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::member::Roles;
-use quorate_model::ids::ClusterId;
+use quorate_model::cluster::node_name::NodeName;
+use quorate_model::ids::{ClusterId, NodeId};
 use quorate_transport::admission::{
-    AdmissionClient, AdmissionError, AdmissionRefusal, Applicant, ProbeError, ProbeRefusal, Prober,
-    join_targets,
+    AdmissionClient, AdmissionError, AdmissionRefusal, Applicant, PeerHint, ProbeError,
+    ProbeRefusal, Prober, join_targets,
 };
 use quorate_transport::{Backoff, JoinConnectionError, NodeKey};
 use tokio::time::Instant;
@@ -45,6 +46,11 @@ pub enum JoinError {
         found: ClusterId,
         expected: ClusterId,
     },
+    #[error(
+        "{core} has missed the latest start of {missed}, so it was probably removed by a recovery; \
+         stop it, and start {missed}"
+    )]
+    OutdatedCore { core: String, missed: NodeName },
     #[error("no core has been discovered yet")]
     NoCore,
 }
@@ -55,7 +61,9 @@ impl JoinError {
         match self {
             Self::Admission(error) => error.is_transient(),
             Self::NoCore => true,
-            Self::ClusterMismatch { .. } | Self::OtherCluster { .. } => false,
+            Self::ClusterMismatch { .. }
+            | Self::OtherCluster { .. }
+            | Self::OutdatedCore { .. } => false,
         }
     }
 }
@@ -193,6 +201,15 @@ impl Joiner {
                 expected,
             });
         }
+        let responder = listing
+            .cores
+            .iter()
+            .find(|listed| client.is_connected_to(listed));
+        let responder = responder.map(|responder| responder.node);
+        if let Some(missed) = missed_start(cores, &listing.cores, responder) {
+            let missed = missed.name.clone();
+            return Err(JoinError::OutdatedCore { core, missed });
+        }
         let admission = client.request_admission().await?;
         Ok(Membership {
             cluster: admission.cluster,
@@ -253,5 +270,58 @@ impl Joiner {
             addresses: settings.advertise.clone(),
             version: settings.version.clone(),
         })
+    }
+}
+
+/// Returns a `known` core that `responder` has `listed` with an earlier incarnation, unless
+/// `responder` is known too. That identifies the cores that a recovery has removed: they keep the
+/// cluster ID, but never see the incarnation that the recovery starts.
+///
+/// Unlike a minimum revision, this cannot shut the node out of a cluster that has legitimately gone
+/// back. A second recovery or `force-leave` removes the returned core from the list, and after a
+/// rollback that core admits the node itself.
+fn missed_start<'a>(
+    known: &'a [PeerHint],
+    listed: &[PeerHint],
+    responder: Option<NodeId>,
+) -> Option<&'a PeerHint> {
+    if known.iter().any(|core| Some(core.node) == responder) {
+        return None;
+    }
+    known.iter().find(|core| {
+        let entry = listed.iter().find(|entry| entry.node == core.node);
+        entry.is_some_and(|entry| entry.incarnation < core.incarnation)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::ids::Incarnation;
+
+    use super::*;
+
+    fn core(id: u64, incarnation: u64) -> PeerHint {
+        PeerHint {
+            node: NodeId::new(id),
+            name: NodeName::new(format!("core{id}@host")).unwrap(),
+            addresses: Vec::new(),
+            incarnation: Incarnation::new(incarnation),
+        }
+    }
+
+    #[test]
+    fn only_cores_from_before_a_recovery_are_outdated() {
+        let recovered = [core(1, 5)];
+        let is_outdated = |listed: &[PeerHint], responder| {
+            missed_start(&recovered, listed, Some(NodeId::new(responder))).is_some()
+        };
+        let before = [core(1, 4), core(2, 9), core(3, 9)];
+        assert!(is_outdated(&before, 2));
+        assert!(!is_outdated(&before, 1), "a rollback of all cores");
+        assert!(!is_outdated(&[core(2, 10)], 2), "a second recovery");
+        assert!(!is_outdated(&before[1..], 2), "a force-leave");
+        assert!(!is_outdated(&[core(1, 5), core(4, 1)], 4), "a new core");
+        assert!(!is_outdated(&[core(1, 6), core(4, 1)], 4), "a restart");
+        assert_eq!(missed_start(&[], &before, None), None, "a first join");
     }
 }

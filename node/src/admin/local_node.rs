@@ -231,7 +231,9 @@ impl LocalNode {
                 if replicant.identity().membership.is_some() && self.view(|_| ()).is_err() =>
             {
                 Some(match replicant.last_join_error() {
-                    Some(error @ JoinError::OtherCluster { .. }) => error.to_string(),
+                    Some(
+                        error @ (JoinError::OtherCluster { .. } | JoinError::OutdatedCore { .. }),
+                    ) => error.to_string(),
                     Some(error) => format!("{error}; {NO_VIEW}"),
                     None => NO_VIEW.to_owned(),
                 })

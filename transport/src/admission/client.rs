@@ -215,6 +215,14 @@ impl<'a> AdmissionClient<'a> {
         })
     }
 
+    /// Whether `core` is the one at the other end of the connection.
+    pub fn is_connected_to(&self, core: &PeerHint) -> bool {
+        match &self.connection.server_identity().subject {
+            Subject::Node { node, .. } => *node == core.node,
+            Subject::Name(name) => *name == core.name,
+        }
+    }
+
     /// Fetches the cluster's cores, as alternatives to this one. Does not change the cluster.
     pub async fn list_cores(&self) -> Result<KnownCores, AdmissionError> {
         let request = AdmissionRequest::ListCores(self.application.clone());

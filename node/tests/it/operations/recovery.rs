@@ -5,6 +5,7 @@ use std::path::Path;
 use quorate_admin::api::{
     NodeState, PersistentSessionInfo, Phase, RecoveryPlan, ShardInfo, Topology,
 };
+use quorate_replicant::ReplicantIdentity;
 
 use super::wait_serving;
 use crate::support::cluster::Cluster;
@@ -142,6 +143,35 @@ fn one_survivor_of_three_recovers_and_shuts_out_the_others() {
             .expect_success()
             .contains("cluster.recover")
     );
+}
+
+#[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
+fn restarted_replicant_returns_to_the_lost_cores_only_after_a_force_leave() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = cluster_with_backlog(directory.path());
+    let mut lost = lose(&mut cluster, 2);
+    recover(&cluster.cores[0]);
+    let replicant = &mut cluster.replicants[0];
+    wait_until("the replicant has saved the recovered cores", || {
+        let bytes = std::fs::read(replicant.dir.join("identity")).unwrap();
+        let identity = ReplicantIdentity::decode(&bytes).unwrap();
+        let cores = identity.membership.unwrap().cores;
+        ensure(cores.len() == 1, cores)
+    });
+    replicant.kill();
+    cluster.cores[0].kill();
+
+    lost.iter_mut().for_each(Node::start);
+    replicant.start();
+    replicant.wait_for_log("probably removed by a recovery");
+
+    let force_leave = format!("cluster force-leave {} --yes", cluster.cores[0].name);
+    wait_until("the recovered core is given up", || {
+        let output = lost[0].cli(&force_leave);
+        ensure(output.code == 0, output.stderr)
+    });
+    wait_serving(replicant);
 }
 
 #[test]
