@@ -119,14 +119,19 @@ impl Discovery {
         }
     }
 
-    /// The discovered addresses whose latest probe found a member of another cluster than `own`.
+    /// The discovered addresses whose latest probe found a member of another cluster than `own`,
+    /// or of a second one with the same ID.
     pub(crate) fn foreign_cores(&self, bootstrap: &BootstrapStatus, own: ClusterId) -> Vec<String> {
         // The probes are not repeated while discovery is disabled, but it then has no addresses.
         let discovered = self.search.status().addresses.unwrap_or_default();
         let mut foreign = Vec::new();
         for (address, outcome) in &bootstrap.probes {
-            let cluster = outcome.as_ref().ok().and_then(|response| response.cluster);
-            if cluster.is_some_and(|cluster| cluster != own) && discovered.contains(address) {
+            let Ok(response) = outcome else {
+                continue;
+            };
+            let has_other_id = response.cluster.is_some_and(|cluster| cluster != own);
+            let is_split = bootstrap.split_cores.contains(&response.node);
+            if (has_other_id || is_split) && discovered.contains(address) {
                 foreign.push(address.clone());
             }
         }

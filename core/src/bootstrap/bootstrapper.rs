@@ -7,6 +7,7 @@
 //! Once this core is a member, the task warns about other clusters of the same name and rediscovers
 //! member addresses while there is no leader.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,6 +59,8 @@ pub struct BootstrapStatus {
     pub probes: Vec<ProbeOutcome>,
     /// Why this node is not in a cluster yet.
     pub waiting_for: Option<String>,
+    /// Probed cores that this cluster has removed, but that keep running under its ID.
+    pub split_cores: BTreeSet<NodeId>,
 }
 
 pub(crate) struct Bootstrapper {
@@ -78,6 +81,34 @@ pub(crate) struct Bootstrapper {
     /// When this member last checked for a duplicate cluster, and the interval until the next
     /// check.
     last_duplicate_check: Option<(Instant, Duration)>,
+    split_detector: SplitDetector,
+}
+
+/// Finds removed cores that run on as a second cluster with the same ID, as after a recovery.
+#[derive(Default)]
+struct SplitDetector {
+    /// The removed cores that claimed to be members in the previous check.
+    suspects: BTreeSet<NodeId>,
+}
+
+impl SplitDetector {
+    /// Returns the removed cores that claim to be in `cluster` for the second time in a row. Once
+    /// proves nothing, because every core learns of its removal a little late.
+    fn check(
+        &mut self,
+        probes: &[ProbeOutcome],
+        cluster: ClusterId,
+        is_removed: impl Fn(NodeId) -> bool,
+    ) -> BTreeSet<NodeId> {
+        let suspects = probes
+            .iter()
+            .filter_map(|(_, result)| result.as_ref().ok())
+            .filter(|response| response.cluster == Some(cluster) && is_removed(response.node))
+            .map(|response| response.node)
+            .collect();
+        let previous = std::mem::replace(&mut self.suspects, suspects);
+        &previous & &self.suspects
+    }
 }
 
 /// Makes a node that has left its cluster look for a cluster to join again. Does nothing in any
@@ -139,6 +170,7 @@ impl Bootstrapper {
             last_logged_reason: None,
             leaderless_since: None,
             last_duplicate_check: None,
+            split_detector: SplitDetector::default(),
         }
     }
 
@@ -202,6 +234,7 @@ impl Bootstrapper {
         self.publish_status(BootstrapStatus {
             probes: probes.clone(),
             waiting_for,
+            ..BootstrapStatus::default()
         });
         match self.execute(action, &probes).await {
             Ok(delay) => delay,
@@ -213,7 +246,7 @@ impl Bootstrapper {
     }
 
     /// Warns if a discovered core belongs to a different cluster of the same name, which an
-    /// operator may have formed manually.
+    /// operator may have formed manually, or runs on although this cluster has removed it.
     async fn check_for_duplicate_cluster(&mut self, cluster: ClusterId) {
         let addresses = self.discovery.addresses().borrow().clone();
         let is_due = self
@@ -230,10 +263,15 @@ impl Bootstrapper {
                 .map_or(MIN_DUPLICATE_CHECK_INTERVAL, next_interval),
         ));
         let probes = self.probe_all(addresses, None).await;
+        let active = self.lifecycle.active_member();
+        let split_cores = self.split_detector.check(&probes, cluster, |node| {
+            let core = active.as_ref().map(|active| active.core());
+            core.is_some_and(|core| core.read_local(|state| state.has_tombstone(node)))
+        });
         for (address, result) in &probes {
-            let other_cluster = result.as_ref().ok().and_then(|response| response.cluster);
-            if let Some(other_cluster) =
-                other_cluster.filter(|other_cluster| *other_cluster != cluster)
+            if let Ok(response) = result
+                && let Some(other_cluster) = response.cluster
+                && (other_cluster != cluster || split_cores.contains(&response.node))
             {
                 tracing::warn!(
                     %address, other_cluster_id = %other_cluster, cluster_id = %cluster,
@@ -245,6 +283,7 @@ impl Bootstrapper {
         self.publish_status(BootstrapStatus {
             probes,
             waiting_for: None,
+            split_cores,
         });
     }
 
@@ -419,6 +458,7 @@ impl Bootstrapper {
             self.publish_status(BootstrapStatus {
                 probes: probes.to_vec(),
                 waiting_for: Some(reason),
+                ..BootstrapStatus::default()
             });
             return Ok(CLAIM_RETRY_DELAY);
         }
@@ -563,5 +603,41 @@ fn describe_wait_reason(reason: &WaitReason, probes: &[ProbeOutcome]) -> String 
     match refusals.next() {
         Some((address, error)) if lacks_cores => format!("{reason}; {address}: {error}"),
         _ => reason.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::cluster::member::Roles;
+    use quorate_model::cluster::node_name::NodeName;
+
+    use super::*;
+
+    fn probe(node: u64, cluster: Option<ClusterId>) -> ProbeOutcome {
+        let response = ProbeResponse {
+            node: NodeId::new(node),
+            name: NodeName::new("core@host").unwrap(),
+            roles: Roles::Core,
+            cluster,
+            is_joining: false,
+            expected_cores: None,
+            promise: None,
+        };
+        (format!("host:{node}"), Ok(response))
+    }
+
+    #[test]
+    fn removed_core_that_keeps_claiming_membership_is_a_second_cluster() {
+        let cluster = ClusterId::new(1);
+        let is_removed = |node| node != NodeId::new(1);
+        let mut detector = SplitDetector::default();
+        let mut probes = [1, 2, 3].map(|node| probe(node, Some(cluster)));
+        assert!(detector.check(&probes, cluster, is_removed).is_empty());
+
+        // Core 3 has learnt of its removal.
+        probes[2] = probe(3, None);
+        let split = detector.check(&probes, cluster, is_removed);
+        assert_eq!(split, BTreeSet::from([NodeId::new(2)]));
+        assert!(detector.check(&[], cluster, is_removed).is_empty());
     }
 }

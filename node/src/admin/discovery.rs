@@ -29,8 +29,8 @@ async fn discovery(State(node): HandlerState) -> Json<Option<DiscoveryStatus>> {
         ClusterHandle::Core(core) => core.bootstrap_status(),
         // Only cores probe each other to form a cluster, so a replicant has no probes to report.
         ClusterHandle::Replicant(_) => BootstrapStatus {
-            probes: Vec::new(),
             waiting_for: node.join_blocker(),
+            ..BootstrapStatus::default()
         },
     };
     let discovery = node.discovery.as_ref();
