@@ -28,7 +28,7 @@ pub use client::{AdminClient, ClientError, UrlError};
 pub use server::{
     AdminService, AdminSocket, Backend, BindError, HttpError, JsonBody, LOGIN_PATH,
     MAX_CONNECTIONS, OIDC_PATH, PUBLISH_PATH, PathParam, Peer, QueryParams, STALE_HEADER,
-    is_import, is_login_path, is_open_to_members, read_at_least, read_small_body, serve_tcp,
+    body_limit, is_import, is_login_path, is_open_to_members, read_at_least, read_body, serve_tcp,
     serve_unix,
 };
 pub use tls::{ServerTls, TlsError};

@@ -35,8 +35,8 @@ use futures::stream;
 use parking_lot::Mutex;
 use quorate_admin::api::{Code, Problem, RECOVERY_PATH, REVOCATIONS_PATH};
 use quorate_admin::{
-    AdminService, HttpError, LOGIN_PATH, Peer, STALE_HEADER, is_import, is_login_path,
-    read_at_least, read_small_body,
+    AdminService, HttpError, LOGIN_PATH, Peer, STALE_HEADER, body_limit, is_import, is_login_path,
+    read_at_least, read_body,
 };
 use quorate_model::ids::{NodeId, Origin};
 use quorate_transport::{Caller, KnownPeer, Serve, Service, Transport};
@@ -175,7 +175,7 @@ impl TunnelClient {
             drop(body);
             result?
         } else {
-            let body = read_small_body(body).await?;
+            let body = read_body(body, body_limit(&parts)).await?;
             let mut login_permit = None;
             if is_login_path(parts.uri.path()) {
                 let logins = match parts.uri.path() {

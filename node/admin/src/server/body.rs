@@ -14,7 +14,7 @@ use hyper::body::{Frame, SizeHint};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use super::http_error::{HttpError, MAX_BODY_BYTES};
+use super::http_error::HttpError;
 use crate::api::decode_access_text;
 
 /// Stops a slowly sent body from occupying one of the server's limited connections.
@@ -51,11 +51,7 @@ pub async fn read_at_least(body: &mut Body, bytes: usize) -> Result<Vec<u8>, Htt
 }
 
 /// Reads the whole body of a request that is not an import.
-pub async fn read_small_body(body: Body) -> Result<Vec<u8>, HttpError> {
-    read_body(body, MAX_BODY_BYTES).await
-}
-
-pub(super) async fn read_body(body: Body, limit: usize) -> Result<Vec<u8>, HttpError> {
+pub async fn read_body(body: Body, limit: usize) -> Result<Vec<u8>, HttpError> {
     let read = timeout(BODY_TIMEOUT, read_all(body, limit)).await;
     read.map_err(|_| timed_out())?
 }

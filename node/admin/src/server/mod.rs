@@ -32,7 +32,7 @@ use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::timeout;
 use tracing::{error, warn};
 
-pub use self::body::{is_import, read_at_least, read_small_body};
+pub use self::body::{is_import, read_at_least, read_body};
 use self::connection::{Connection, DRAIN_TIMEOUT};
 pub use self::extract::{JsonBody, PathParam, QueryParams};
 pub use self::http_error::HttpError;
@@ -40,7 +40,7 @@ use self::listener::Listener;
 pub use self::router::{LOGIN_PATH, OIDC_PATH, is_login_path};
 use self::service::Trust;
 pub use self::service::{
-    AdminService, Backend, PUBLISH_PATH, Peer, STALE_HEADER, is_open_to_members,
+    AdminService, Backend, PUBLISH_PATH, Peer, STALE_HEADER, body_limit, is_open_to_members,
 };
 pub use self::socket::AdminSocket;
 use crate::socket_path::PathTooLong;

@@ -419,7 +419,8 @@ fn missing_key() -> Problem {
     )
 }
 
-fn body_limit(head: &Parts) -> usize {
+/// The most bytes that the body of this request may have.
+pub fn body_limit(head: &Parts) -> usize {
     if is_import(head) && confinement(head).is_some() {
         MAX_IMPORT_BYTES
     } else if is_import(head) {

@@ -204,6 +204,19 @@ fn replicant_forwards_changes_only_with_a_key() {
     let response = replicant.http_exchange(&format!("{head}{lines}é")).unwrap();
     assert_contains(&response, "line 400001: invalid UTF-8");
 
+    // A schema may be larger than other bodies: it is the core that rejects this one.
+    let schema = format!(
+        r#"{{"name":"s","descriptor_set":"{}"}}"#,
+        "A".repeat(100_000)
+    );
+    let head = format!(
+        "POST /api/v1/schemas HTTP/1.0\r\nAuthorization: Bearer {key}\r\n\
+         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+        schema.len()
+    );
+    let response = replicant.http_exchange(&format!("{head}{schema}")).unwrap();
+    assert_contains(&response, "descriptor");
+
     let nodes = [core, &cluster.cores[1], replicant];
     let key = viewer.key.expose();
     assert_eq!(
