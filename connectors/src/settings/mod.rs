@@ -20,6 +20,7 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_outbound::{Identity, Pem, TlsError, TlsOptions, TlsPart, Trust};
 use quorate_rules::{Escape, Rule, Schemas, TENANT_FIELD, Template};
 use rustls::ClientConfig;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::editions::Earlier;
@@ -257,6 +258,8 @@ pub(crate) struct Context {
     pub(crate) tenancy: Tenancy,
     /// Tells the connector from all others, in any cluster. A restore does not change it.
     pub(crate) fingerprint: u64,
+    /// When a source was created or pointed at its Kafka topic. `None` outside a worker.
+    pub(crate) origin: Option<Instant>,
     pub(crate) share: Share,
     pub(crate) cluster_id: String,
     pub(crate) cluster_version: u16,
@@ -319,6 +322,7 @@ impl Context {
             name: String::from("test"),
             tenancy,
             fingerprint: rand::random(),
+            origin: None,
             share: Share::WHOLE,
             cluster_id: String::new(),
             cluster_version: quorate_model::version::NEWEST,

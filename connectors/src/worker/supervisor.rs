@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_model::access::Tenants;
-use quorate_model::ids::{Incarnation, NodeId, ObjectId, TenantId};
+use quorate_model::ids::{Incarnation, NodeId, ObjectId, TenantId, Timestamp};
 use quorate_model::object::{
     ConnectorPlacement, Object, ObjectKind, ObjectSpec, Options, SchemaRegistry,
 };
@@ -110,8 +110,27 @@ impl PartialEq for Assignment {
     }
 }
 
+/// Since when this node has run a connector with its present Kafka topic, if any. The catalog does
+/// not have the time of an edit.
+#[derive(Clone, Copy)]
+enum TopicSince {
+    Arrival(Timestamp),
+    Edit(Timestamp),
+}
+
+impl TopicSince {
+    /// The time from which a source reads a topic in which it has no position yet.
+    const fn origin(self, created: Timestamp, stored_position: &str) -> Timestamp {
+        match self {
+            Self::Arrival(_) if stored_position.is_empty() => created,
+            Self::Arrival(time) | Self::Edit(time) => time,
+        }
+    }
+}
+
 struct Worker {
     assignment: Assignment,
+    topic_since: TopicSince,
     status: Arc<Mutex<Status>>,
     stop: CancellationToken,
     /// Set once the previous worker has stopped, so that `status` is this one's.
@@ -321,11 +340,21 @@ impl Workers {
             (None, Some(arrival)) => Arc::new(Mutex::new(arrival.status)),
             (None, None) => Arc::default(),
         };
+        let now = self.shared.host.cluster_time();
+        let spec = &assignment.object.spec;
+        let topic_since = match &previous {
+            Some(worker) if edit::forgets_offsets(&worker.assignment.object.spec, spec) => {
+                TopicSince::Edit(now)
+            }
+            Some(worker) => worker.topic_since,
+            None => TopicSince::Arrival(now),
+        };
         let stop = self.shutdown.child_token();
         let has_started = Arc::default();
         let task = Task {
             shared: Arc::clone(&self.shared),
             assignment: assignment.clone(),
+            topic_since,
             status: Arc::clone(&status),
             stop: stop.clone(),
             has_started: Arc::clone(&has_started),
@@ -334,6 +363,7 @@ impl Workers {
         let task = self.shared.host.spawn(Box::pin(task.run(previous)));
         Worker {
             assignment,
+            topic_since,
             status,
             stop,
             has_started,
@@ -380,6 +410,7 @@ impl Placement {
 struct Task {
     shared: Arc<Shared>,
     assignment: Assignment,
+    topic_since: TopicSince,
     status: Arc<Mutex<Status>>,
     stop: CancellationToken,
     has_started: Arc<AtomicBool>,
@@ -463,10 +494,13 @@ impl Task {
             .map_or(0, |connector| connector.secrets_version);
         let state = host.load_state(*id, secrets_version).await?;
         let broker: Arc<dyn LocalBroker> = Arc::<dyn Host>::clone(&self.shared.host);
+        let origin = self.topic_since.origin(*created, &state.position);
+        let age = Duration::from_millis(host.cluster_time().millis_since(origin));
         let context = Context {
             name: name.plain().to_owned(),
             tenancy: self.assignment.tenancy.clone(),
             fingerprint: stable_hash(created.get(), format!("{}/{name}", id.object()).as_bytes()),
+            origin: Instant::now().checked_sub(age),
             share: self.assignment.share,
             cluster_id: self.assignment.cluster_id.clone(),
             cluster_version: self.assignment.cluster_version,
@@ -504,5 +538,19 @@ impl Task {
             worker.run(&self.shared.log).await;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn source_reads_from_its_creation_unless_its_topic_was_edited() {
+        let created = Timestamp::new(1);
+        let later = Timestamp::new(2);
+        assert_eq!(TopicSince::Arrival(later).origin(created, ""), created);
+        assert_eq!(TopicSince::Arrival(later).origin(created, "other"), later);
+        assert_eq!(TopicSince::Edit(later).origin(created, ""), later);
     }
 }

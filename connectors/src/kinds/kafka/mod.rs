@@ -25,6 +25,7 @@ mod unsupported;
 use std::collections::BTreeMap;
 
 use quorate_model::object::ConnectorSpec;
+use tokio::time::Instant;
 
 #[cfg(feature = "kafka")]
 use self::client::{connect_source, new_sink};
@@ -107,7 +108,8 @@ struct SourceConfig<'a> {
 #[derive(Clone, Copy)]
 enum Start {
     Earliest,
-    Latest,
+    /// The end of the partition as it was at that time, or else as it is now.
+    Latest(Option<Instant>),
 }
 
 fn open_sink(settings: &Settings) -> OpenedSink<'_> {
@@ -137,7 +139,8 @@ fn open_source(settings: &Settings, position: String) -> OpenedSource<'_> {
         Some(_) => return Err(GROUP.invalid("expected letters, digits, `.`, `_` and `-`")),
         None => default_group(&settings.context),
     };
-    let starts = [("latest", Start::Latest), ("earliest", Start::Earliest)];
+    let latest = Start::Latest(settings.context.origin);
+    let starts = [("latest", latest), ("earliest", Start::Earliest)];
     let mut start = settings.choice(START, &starts)?;
     let mut position = Position::parse(&position)?;
     if position.topic == topic {

@@ -489,6 +489,34 @@ def test_source_starts_at_latest_or_earliest(rig, kafka):
     assert earliest.receive_until(b"new") == [b"old"]
 
 
+def test_latest_is_the_time_of_the_creation_or_the_edit(rig, kafka):
+    subscriber = rig.subscriber(rig.topic)
+    other = create_topic(rig, kafka, "-other")
+    url = f"kafka://{kafka.bootstrap}/{rig.name}"
+    source = rig.source(url, topic_template=rig.topic, no_test=True)
+    kafka.produce(f"{rig.name}-other", [{"value": "before the edit"}])
+    source.run("pause")
+    create_topic(rig, kafka)
+    produce(rig, kafka, ["first", "end"])
+    source.run("resume")
+    assert subscriber.receive_until(b"end") == [b"first"]
+
+    source.run("pause")
+    source.run("update", yes=True, **{"from": other})
+    kafka.produce(f"{rig.name}-other", [{"value": "after the edit"}, {"value": "end"}])
+    source.run("resume")
+    assert subscriber.receive_until(b"end") == [b"after the edit"]
+
+
+def test_future_timestamp_does_not_make_a_new_source_replay(rig, kafka):
+    url = create_topic(rig, kafka, config={"message.timestamp.after.max.ms": str(2**63 - 1)})
+    kafka.produce(rig.name, [{"value": "wrong", "timestamp": 2**62}, {"value": "old"}])
+    subscriber = rig.subscriber(rig.name)
+    rig.source(url)
+    produce(rig, kafka, ["new"])
+    assert subscriber.receive_until(b"new") == []
+
+
 def test_source_codecs(rig, kafka):
     subscriber = rig.subscriber(rig.name)
     rig.source(create_topic(rig, kafka))

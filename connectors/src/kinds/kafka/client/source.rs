@@ -2,7 +2,7 @@
 //! commits its offsets to one only so that Kafka's tools can show them.
 
 use std::collections::VecDeque;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::KafkaResult;
@@ -20,6 +20,8 @@ use crate::kinds::kafka::position::{PartitionPosition, Position};
 use crate::kinds::kafka::{SourceConfig, Start};
 
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+/// A record whose timestamp is further in the future than this has a wrong one.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 struct KafkaSource {
     consumer: Polled<BaseConsumer<Events>>,
@@ -161,31 +163,62 @@ impl KafkaSource {
     }
 
     async fn extend_position(&mut self, count: usize, start: Start) -> Result<(), Unavailable> {
-        let topic = &self.position.topic;
-        let added = self.position.partitions.len() as i32..count as i32;
-        let time = match start {
-            Start::Earliest => Offset::Beginning,
-            Start::Latest => Offset::End,
+        let offsets = match start {
+            Start::Earliest => self.look_up(count, Offset::Beginning).await?,
+            Start::Latest(None) => self.look_up(count, Offset::End).await?,
+            Start::Latest(Some(origin)) => self.ends_at(count, origin).await?,
         };
-        let mut times = TopicPartitionList::new();
-        for number in added.clone() {
-            times.add_partition_offset(topic, number, time)?;
-        }
-        let lookup = self.call(move |client| client.offsets_for_times(times, LOOKUP_TIMEOUT));
-        let offsets = lookup.await?;
-        for number in added {
-            let found = offsets.find_partition(topic, number);
-            let Some(Offset::Offset(offset)) = found.map(|partition| partition.offset()) else {
-                return Err(Unavailable::new(format!(
-                    "partition {number} is unavailable"
-                )));
-            };
+        for offset in offsets {
+            let number = self.position.partitions.len();
+            let offset = offset.ok_or_else(|| unavailable_partition(number))?;
             let checksum = None;
             self.position
                 .partitions
                 .push(PartitionPosition { offset, checksum });
         }
         Ok(())
+    }
+
+    /// Like `look_up`, for the ends that the partitions had at `origin`.
+    async fn ends_at(
+        &self,
+        count: usize,
+        origin: Instant,
+    ) -> Result<Vec<Option<i64>>, Unavailable> {
+        // This comes first, so that it is not past a record that the next lookup has missed.
+        let mut ends = self.look_up(count, Offset::End).await?;
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let at = |time: Duration| Offset::Offset(time.as_millis() as i64);
+        let since = at(now.saturating_sub(origin.elapsed()));
+        let first_new = self.look_up(count, since).await?;
+        let first_wrong = self.look_up(count, at(now + MAX_CLOCK_SKEW)).await?;
+        for ((end, new), wrong) in ends.iter_mut().zip(first_new).zip(first_wrong) {
+            // One old record with a wrong timestamp must not replay all that follow it.
+            if new.is_some() && new != wrong {
+                *end = new.min(*end);
+            }
+        }
+        Ok(ends)
+    }
+
+    /// For each partition up to `count` that has no position, its first offset at or after `time`.
+    async fn look_up(&self, count: usize, time: Offset) -> Result<Vec<Option<i64>>, Unavailable> {
+        let topic = &self.position.topic;
+        let added = self.position.partitions.len()..count;
+        let mut times = TopicPartitionList::new();
+        for number in added.clone() {
+            times.add_partition_offset(topic, number as i32, time)?;
+        }
+        let lookup = self.call(move |client| client.offsets_for_times(times, LOOKUP_TIMEOUT));
+        let response = lookup.await?;
+        let mut offsets = Vec::new();
+        for number in added {
+            let found = response.find_partition(topic, number as i32);
+            let found = found.filter(|partition| partition.error().is_ok());
+            let partition = found.ok_or_else(|| unavailable_partition(number))?;
+            offsets.push(partition.offset().to_raw().filter(|offset| *offset >= 0));
+        }
+        Ok(offsets)
     }
 
     /// Starts reading the partitions up to `count`, each at the record before its position.
@@ -257,6 +290,10 @@ impl KafkaSource {
             }
         }
     }
+}
+
+fn unavailable_partition(number: usize) -> Unavailable {
+    Unavailable::new(format!("partition {number} is unavailable"))
 }
 
 impl Source for KafkaSource {
