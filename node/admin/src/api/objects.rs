@@ -380,6 +380,9 @@ pub struct StoredMessageInfo {
     pub expires: Option<String>,
     /// MQTT 5 properties.
     pub properties: MessageProperties,
+    /// The exact Correlation Data in Base64; only if it is not UTF-8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub correlation_data_base64: Option<String>,
     /// The payload.
     pub payload: Payload,
     /// Number of failed attempts to deliver it; not in a stream.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use data_encoding::BASE64;
 use futures::future::try_join_all;
 use quorate_admin::PageRequest;
 use quorate_admin::api::{
@@ -21,6 +22,7 @@ use quorate_model::message_log::objects::{
 use quorate_model::message_log::{FetchedMessage, Record};
 use quorate_model::object::{Object, ObjectKind, Partition, PartitionOffset, StreamStart};
 use quorate_model::tenant;
+use quorate_mqtt::codec::parse_properties;
 use quorate_mqtt::reason::ReasonCode;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -682,10 +684,39 @@ pub(super) fn message_info(
         user: record.author.principal.map(plain),
         expires: record.expires.map(|time| clock.format(time)),
         properties: properties(record.properties),
+        correlation_data_base64: binary_correlation_data(record.properties),
         payload: Payload::new(record.payload, record.payload.len()),
         attempts: None,
         reason: None,
         due: record.delay.map(|delay| clock.format(delay.due)),
         held_back: None,
     })
+}
+
+fn binary_correlation_data(encoded: &[u8]) -> Option<String> {
+    let mut buffer = Vec::new();
+    let properties = parse_properties(encoded, &mut buffer).unwrap_or_default();
+    let data = properties.correlation_data?;
+    str::from_utf8(data).is_err().then(|| BASE64.encode(data))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_mqtt::codec::write_properties;
+    use quorate_mqtt::packet::PublishProperties;
+
+    use super::*;
+
+    #[test]
+    fn binary_correlation_data_is_listed_without_loss() {
+        for (data, expected) in [(b"\x80\x01", Some("gAE=")), (b"id", None)] {
+            let properties = PublishProperties {
+                correlation_data: Some(data.as_slice()),
+                ..PublishProperties::default()
+            };
+            let mut encoded = Vec::new();
+            write_properties(&properties, &mut encoded);
+            assert_eq!(binary_correlation_data(&encoded).as_deref(), expected);
+        }
+    }
 }
