@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use data_encoding::BASE64;
 use quorate_model::retained::QoS;
-use quorate_model::text::{self, has_discouraged_characters};
+use quorate_model::text::{self, MAX_TEXT_BYTES, has_discouraged_characters};
 use quorate_mqtt::codec::{UserProperties, write_properties};
 use quorate_mqtt::packet::PublishProperties;
 use quorate_rules::{Escape, Template, Value};
@@ -70,7 +70,8 @@ impl Decoder {
             Ok(()) => Incoming::Message(message),
             Err(error) => Incoming::Invalid {
                 reason: format!(
-                    "record {}: in its key or a header, {error}",
+                    "record {}: in its key or a header, {error}; the dead letter splits such a value \
+                     into several properties, and lacks a header with such a name",
                     self.id(record)
                 ),
                 message,
@@ -125,12 +126,8 @@ impl Decoder {
     }
 }
 
-/// Leaves out the properties that MQTT cannot carry.
 fn message(record: &FetchedRecord<'_>, topic: String, properties: &Properties) -> IncomingMessage {
-    let pairs = properties
-        .iter()
-        .map(|(name, value)| (name.as_str(), value.as_str()))
-        .filter(|(name, value)| text::check(name).is_ok() && text::check(value).is_ok());
+    let pairs = user_properties(properties);
     let mut buffer = Vec::new();
     let properties = PublishProperties {
         user_properties: UserProperties::build(pairs, &mut buffer),
@@ -149,10 +146,42 @@ fn message(record: &FetchedRecord<'_>, topic: String, properties: &Properties) -
     }
 }
 
+/// Splits a value that is too long for MQTT, and leaves out a header whose name is.
+fn user_properties(properties: &Properties) -> Vec<(&str, &str)> {
+    let mut pairs = Vec::with_capacity(properties.len());
+    for (name, value) in properties {
+        if text::check(name).is_err() {
+            continue;
+        }
+        let mut rest = value.as_str();
+        while rest.len() > MAX_TEXT_BYTES {
+            let (part, later) = rest.split_at(rest.floor_char_boundary(MAX_TEXT_BYTES));
+            pairs.push((name.as_str(), part));
+            rest = later;
+        }
+        pairs.push((name.as_str(), rest));
+    }
+    pairs
+}
+
 /// What MQTT cannot carry as text is encoded as Base64.
 pub(super) fn property_text(bytes: &[u8]) -> String {
     match str::from_utf8(bytes) {
         Ok(text) if !has_discouraged_characters(text) => text.to_owned(),
         _ => BASE64.encode(bytes),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overlong_header_is_kept_in_parts() {
+        let value = "é".repeat(35_000);
+        let properties = Properties::from([(String::from("long"), value.clone())]);
+        let (first, second) = value.split_at(65_534);
+        let expected = [("long", first), ("long", second)];
+        assert_eq!(user_properties(&properties), expected);
     }
 }
