@@ -52,5 +52,5 @@ pub use rule_test::{RuleOutcome, Sample, test_rule};
 pub use settings::{Input, InvalidSetting, OptionSpec, Settings, escaping};
 pub use worker::{
     BirthStore, ClientDirectory, ClientEpochs, ClientPage, ConnectedClient, Host, State, Status,
-    Workers,
+    UNPUBLISHABLE, Workers,
 };

@@ -29,4 +29,5 @@ pub use birth_store::BirthStore;
 pub use directory::{ClientDirectory, ClientEpochs, ClientPage, ConnectedClient};
 pub use host::Host;
 pub use retry::{State, Status};
+pub use source::UNPUBLISHABLE;
 pub use supervisor::Workers;

@@ -281,8 +281,9 @@ function retryMany(text, send) {
     done: ({ total, remaining, expired }) => {
       const title = `Retrying ${plural(total, 'dead letter')}`;
       if (expired > 0) {
-        const reason = 'They stay dead letters, because a retry does not restart their expiry.';
-        toast(`Cannot deliver ${plural(expired, 'expired dead letter')}`, reason, 'warn');
+        const reason = 'They stay, because a retry changes neither their expiry nor their topic.';
+        const letters = plural(expired, 'expired or unpublishable dead letter');
+        toast(`Cannot deliver ${letters}`, reason, 'warn');
       }
       if (remaining === 0) {
         toast(title);

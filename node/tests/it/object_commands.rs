@@ -206,7 +206,10 @@ fn retry_leaves_expired_dead_letters_and_says_so() {
 
     let retry = node.cli("queue dead-letters jobs --retry");
     assert_contains(&retry.stdout, "retried 2 dead letters");
-    assert_contains(&retry.stderr, "cannot deliver 3 expired dead letters");
+    assert_contains(
+        &retry.stderr,
+        "cannot deliver 3 expired or unpublishable dead letters",
+    );
     let page = query(&node, "queue dead-letters jobs");
     let id = page["messages"][0]["id"].as_str().unwrap();
     let retry = node.cli(&format!("queue dead-letters jobs --retry --id {id}"));

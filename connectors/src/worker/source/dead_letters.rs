@@ -24,7 +24,7 @@ use crate::worker::retry::{Status, sanitize};
 use crate::worker::sink_log::SinkLog;
 
 /// The topic of a dead letter that no retry can publish: it has no valid topic, or is only a part.
-const UNPUBLISHABLE: &str = "$SYS/unpublishable";
+pub const UNPUBLISHABLE: &str = "$SYS/unpublishable";
 /// A message with more payload or properties is stored in parts.
 const PART_BYTES: usize = 4 << 20;
 const MAX_PROPERTY_BYTES: usize = 512 << 10;

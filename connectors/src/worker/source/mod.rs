@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use self::dead_letters::DeadLetters;
+pub use self::dead_letters::UNPUBLISHABLE;
 use super::host::Host;
 use super::retry::{Retrier, within};
 use super::sink_log::SinkLog;

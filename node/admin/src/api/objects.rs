@@ -330,8 +330,8 @@ pub struct BulkResult {
     /// none. If they cannot be counted in time, all of its dead letters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remaining: Option<u64>,
-    /// Selected dead letters of a queue that stay because their Message Expiry Interval has passed;
-    /// absent if there are none.
+    /// Selected dead letters of a queue or source that stay because their Message Expiry Interval
+    /// has passed, or their topic is `$SYS/unpublishable`; absent if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expired: Option<u64>,
 }

@@ -41,8 +41,8 @@ struct Subject<'a> {
     /// Says where the messages are, in the confirmation of a purge.
     place: String,
     audit_action: &'static str,
-    /// Whether a retry must wait for room.
-    needs_room: bool,
+    /// Whether a retry must go through `retry::run`.
+    is_stepwise: bool,
 }
 
 pub(super) async fn run(
@@ -65,7 +65,7 @@ pub(super) async fn run(
         name: object.name.as_str(),
         place,
         audit_action: operation.audit_action(kind),
-        needs_room: retry::needs_room(node, &object)?,
+        is_stepwise: retry::is_stepwise(node, &object)?,
     };
     if let Some(user) = &query.user
         && !object.spec.spans_tenants()
@@ -90,7 +90,7 @@ pub(super) async fn retry_all(
         reason: query.reason,
     })?;
     let object = catalog::find(&catalog::current(node).await?, scope, kind, name)?;
-    if !retry::needs_room(node, &object)? {
+    if !retry::is_stepwise(node, &object)? {
         let action = PendingAction::RetryDeadLetters;
         let retried = catalog::resolve(node, caller, scope, kind, name, action, None).await?;
         return Ok(BulkResult {
@@ -115,7 +115,7 @@ pub(super) async fn retry_one(
     id: &str,
 ) -> Result<MessageCount, Problem> {
     let object = catalog::find(&catalog::current(node).await?, scope, kind, name)?;
-    if !retry::needs_room(node, &object)? {
+    if !retry::is_stepwise(node, &object)? {
         let action = PendingAction::RetryDeadLetters;
         return catalog::resolve(node, caller, scope, kind, name, action, Some(id)).await;
     }
@@ -130,6 +130,11 @@ pub(super) async fn retry_one(
     scan.stay_in_partition();
     let description = format!("message {id}");
     let result = retry_within_room(node, caller, &object, scan, &description).await?;
+    if result.expired.is_some() && kind == ObjectKind::Source {
+        let error = format!("source `{name}` cannot publish dead letter {id}");
+        let hint = "it has expired, or is listed under `$SYS/unpublishable`; export or purge it";
+        return Err(Problem::new(Code::Conflict, error).with_hint(hint));
+    }
     if result.expired.is_some() {
         let error = format!("dead letter {id} has expired, so {kind} `{name}` cannot deliver it");
         let hint = "its Message Expiry Interval has passed; export or purge it";
@@ -161,7 +166,7 @@ async fn retry_within_room(
         name: object.name.as_str(),
         place: String::new(),
         audit_action: operation.audit_action(object.spec.kind()),
-        needs_room: true,
+        is_stepwise: true,
     };
     run_scan(node, caller, subject, operation, scan, description).await
 }
@@ -210,7 +215,7 @@ pub(super) async fn cancel_delayed(
         name: &name,
         place: String::from("scheduled for later"),
         audit_action: "delayed.cancel",
-        needs_room: false,
+        is_stepwise: false,
     };
     run_on(node, caller, subject, operation, selected).await
 }
@@ -270,7 +275,7 @@ async fn run_scan(
         discard::check(caller, count(node, &subject.place, scan.clone())).await?;
     }
 
-    let result = if operation == Operation::RetryDeadLetters && subject.needs_room {
+    let result = if operation == Operation::RetryDeadLetters && subject.is_stepwise {
         Box::pin(retry::run(node, subject.id, &scan)).await
     } else {
         let change = scan.run_for(node, operation.action(), CHANGE_TIME_LIMIT);

@@ -12,6 +12,7 @@ use quorate_admin::api::{
     BulkResult, Code, MessageCount, MessageSelector, Payload, Problem, StoredMessageInfo,
     StoredMessagePage,
 };
+use quorate_connectors::UNPUBLISHABLE;
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{ObjectId, Offset, Timestamp};
 use quorate_model::message_log::objects::{
@@ -319,6 +320,7 @@ pub(super) struct Upcoming {
     pub(super) offset: Offset,
     pub(super) bytes: u64,
     pub(super) expires: Option<Timestamp>,
+    pub(super) is_unpublishable: bool,
 }
 
 /// One pass over the messages of an object. The end of each partition is fixed when it gets there, so
@@ -435,6 +437,7 @@ impl Scan {
                     offset: message.offset,
                     bytes: u64::from(message_size(message.topic, message.body)),
                     expires: Record::decode(message.body).and_then(|record| record.expires),
+                    is_unpublishable: tenant::plain(message.topic) == UNPUBLISHABLE,
                 });
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! The two have separate size limits, so a retry adds to what waits. It fills at most half of that
 //! limit, and leaves the other half to the publishers. A queue's expired dead letters stay, because
-//! no consumer could be sent them.
+//! no consumer could be sent them. So do those that a source cannot publish.
 //!
 //! The leader of the metadata group runs all retries, so that no two take the same room.
 
@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quorate_admin::api::{BulkResult, Problem};
-use quorate_model::ids::{NodeId, ObjectId, Offset};
+use quorate_model::ids::{NodeId, ObjectId, Offset, Timestamp};
 use quorate_model::message_log::objects::{BulkAction, MessageFilter, Selection};
 use quorate_model::object::{Catalog, Object, ObjectKind, Overflow, PartitionOffset};
 use quorate_model::state::view::ClusterView;
@@ -51,21 +51,19 @@ impl RetryLocks {
     }
 }
 
-/// Whether retried dead letters could make `object` drop or refuse messages.
-pub(super) fn needs_room(node: &LocalNode, object: &Object) -> Result<bool, Problem> {
+/// Whether retried dead letters could make `object` drop or refuse messages, or some must stay.
+pub(super) fn is_stepwise(node: &LocalNode, object: &Object) -> Result<bool, Problem> {
     // Version 3 has one limit for both, so a retry changes nothing.
     let has_separate_limits = node.view(|view| view.cluster_version() >= SEARCH_VERSION)?;
-    let spec = &object.spec;
-    let is_refusing_source = spec.kind() == ObjectKind::Source && spec.overflow == Overflow::Refuse;
-    let reads_stream = spec.input().is_some();
-    Ok(has_separate_limits && !is_refusing_source && !reads_stream)
+    let reads_stream = object.spec.input().is_some();
+    Ok(has_separate_limits && !reads_stream)
 }
 
 /// The selected dead letters that a retry has given up on.
 #[derive(Default)]
 struct Kept {
     without_room: u64,
-    expired: u64,
+    undeliverable: u64,
 }
 
 fn leader(node: &LocalNode) -> Result<NodeId, Problem> {
@@ -123,7 +121,7 @@ pub(in crate::admin) async fn run_locally(
     let kept = retry_as_room_appears(node, object, &mut scan).await?;
     Ok(BulkResult {
         remaining: (kept.without_room > 0).then_some(kept.without_room),
-        expired: (kept.expired > 0).then_some(kept.expired),
+        expired: (kept.undeliverable > 0).then_some(kept.undeliverable),
         ..scan.result()
     })
 }
@@ -137,7 +135,6 @@ async fn retry_as_room_appears(
     let deadline = Instant::now() + RETRY_TIME_LIMIT;
     let lock = node.retry_locks.of(object).await;
     let kind = node.view(|view| view.catalog().get(object).map(|found| found.spec.kind()))?;
-    let is_queue = kind == Some(ObjectKind::Queue);
     let mut kept = Kept::default();
     let mut least_waiting = u64::MAX;
     let mut shrunk_at = Instant::now();
@@ -151,16 +148,15 @@ async fn retry_as_room_appears(
         let room = Room::read(node, object, scan.partition()).await?;
         let (page, page_end) = scan.peek(node).await?;
         let now = node.cluster.clock().now();
-        let has_expired =
-            |letter: &Upcoming| is_queue && letter.expires.is_some_and(|time| time <= now);
-        let expired_count = page.iter().take_while(|letter| has_expired(letter)).count();
-        if let Some(last) = page[..expired_count].last() {
+        let stays = |letter: &Upcoming| is_undeliverable(kind, letter, now);
+        let staying_count = page.iter().take_while(|letter| stays(letter)).count();
+        if let Some(last) = page[..staying_count].last() {
             scan.skip(node, last.offset).await?;
-            kept.expired += expired_count as u64;
+            kept.undeliverable += staying_count as u64;
             continue;
         }
-        let first_expired = page.iter().find(|letter| has_expired(letter));
-        let live_end = first_expired.map_or(page_end, |letter| letter.offset);
+        let first_staying = page.iter().find(|letter| stays(letter));
+        let live_end = first_staying.map_or(page_end, |letter| letter.offset);
         let letters: Vec<(Offset, u64)> = page
             .iter()
             .take_while(|letter| letter.offset < live_end)
@@ -192,6 +188,15 @@ async fn retry_as_room_appears(
         }
     }
     Ok(kept)
+}
+
+fn is_undeliverable(kind: Option<ObjectKind>, letter: &Upcoming, now: Timestamp) -> bool {
+    let has_expired = letter.expires.is_some_and(|time| time <= now);
+    match kind {
+        Some(ObjectKind::Queue) => has_expired,
+        Some(ObjectKind::Source) => has_expired || letter.is_unpublishable,
+        _ => false,
+    }
 }
 
 /// `None` if they cannot be counted in time.
@@ -238,7 +243,17 @@ impl Room {
             }
         }
         let catalog = node.view(|view| view.catalog().clone())?;
-        room.max_bytes = catalog.get(object).map_or(0, |found| found.spec.max_bytes);
+        let spec = catalog.get(object).map(|found| &found.spec);
+        let is_refusing_source = spec.is_some_and(|spec| {
+            spec.kind() == ObjectKind::Source && spec.overflow == Overflow::Refuse
+        });
+        if is_refusing_source {
+            // A retry cannot make it drop anything.
+            room.max_bytes = u64::MAX;
+            room.free_bytes = u64::MAX;
+            return Ok(room);
+        }
+        room.max_bytes = spec.map_or(0, |spec| spec.max_bytes);
         let own_limit = partition_limit(&catalog, partition, room.max_bytes);
         // The total matters too, because a partition that grows lowers the limits of the others.
         let in_object = (room.max_bytes / 2).saturating_sub(room.waiting_bytes);
@@ -285,6 +300,27 @@ fn partition_limit(catalog: &Catalog, partition: ObjectId, max_bytes: u64) -> u6
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn retry_leaves_what_a_source_cannot_publish() {
+        let now = Timestamp::new(5);
+        for (expires, is_unpublishable, expected) in [
+            (None, false, false),
+            (None, true, true),
+            (Some(now), false, true),
+            (Some(now.plus_millis(1)), false, false),
+        ] {
+            let letter = Upcoming {
+                offset: Offset::default(),
+                bytes: 1,
+                expires,
+                is_unpublishable,
+            };
+            let stays = |kind| is_undeliverable(Some(kind), &letter, now);
+            assert_eq!(stays(ObjectKind::Source), expected);
+            assert!(!stays(ObjectKind::Sink));
+        }
+    }
 
     #[test]
     fn retry_step_takes_only_what_fits() {

@@ -122,10 +122,10 @@ impl Retried {
             hints.push("a retry fills at most half of `--max-bytes`; repeat it once the waiting messages are being delivered, or raise that limit");
         }
         if let Some(expired) = self.expired {
-            let letters = count(expired, "expired dead letter");
+            let letters = count(expired, "expired or unpublishable dead letter");
             errors.push(format!("cannot deliver {letters}"));
             hints.push(
-                "a retry does not restart the Message Expiry Interval; use `--export` or `--purge`",
+                "a retry neither restarts the Message Expiry Interval nor changes the topic; use `--export` or `--purge`",
             );
         }
         if errors.is_empty() {
@@ -278,7 +278,7 @@ impl Messages<'_> {
         }
     }
 
-    /// Fails if some stay dead letters for lack of room, or because they have expired.
+    /// Fails if some stay dead letters for lack of room, or because they cannot be delivered.
     async fn retry(&self, id: Option<u64>, json: bool) -> Result<(), Failure> {
         let Catalog {
             client,

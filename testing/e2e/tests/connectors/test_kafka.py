@@ -781,6 +781,9 @@ def test_rejected_record_becomes_a_dead_letter(rig, kafka):
     kafka.produce(rig.name, records)
     assert subscriber.receive_until(b"after") == [b"before"]
     rig.assert_dead_letters(source, f"{rig.name}-0-1")
+    source.run("update", overflow="refuse")
+    with pytest.raises(CommandFailed):
+        source.run("dead-letters", retry=True)
 
 
 def test_source_reads_null_headers_and_extreme_timestamps(rig, kafka):
