@@ -359,6 +359,8 @@ mod tests {
             ("kafka://u:hunter2@a", "Kafka topic"),
             ("kafka://a/t?key=${nothing}", "invalid `key`"),
             ("kafka://a/t?tls_ca=x", "kafkas://"),
+            ("kafka://a/t?password=hunter2", "needs a `username`"),
+            ("kafka://a/t?sasl=scram-sha-512", "needs a `username`"),
         ] {
             let result = draft(url).and_then(|mut spec| seal(&mut spec, &Options::default()));
             let error = result.unwrap_err().to_string();

@@ -65,6 +65,14 @@ impl Connection {
         } else if has_sasl {
             connection.copy(settings, USERNAME, "sasl.username")?;
             connection.copy(settings, PASSWORD, "sasl.password")?;
+        } else if settings.context.is_connection_test {
+            // Only validation refuses this, so that a stored connector keeps running.
+            if settings.get(PASSWORD).is_some() {
+                return Err(PASSWORD.invalid("it needs a `username`"));
+            }
+            if mechanism != "PLAIN" {
+                return Err(SASL.invalid("it needs a `username`"));
+            }
         }
         Ok(connection)
     }

@@ -20,6 +20,8 @@ use crate::kinds::kafka::connection::Connection;
 use crate::kinds::kafka::oauth::TokenEndpoint;
 use crate::sockets::{SocketPermit, Sockets};
 
+/// librdkafka reports no error if a broker merely closes the connection.
+const NO_ANSWER: &str = "no broker answers; check the address, and whether it needs TLS or a login";
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Exceeds librdkafka's longest pause between attempts to connect.
 const RECONNECT_TIME: Duration = Duration::from_secs(2);
@@ -49,7 +51,7 @@ impl Events {
             tokens: connection.tokens.clone(),
             sockets: connection.sockets.clone(),
             permits: Mutex::default(),
-            last_error: Mutex::new("no broker answers".into()),
+            last_error: Mutex::new(NO_ANSWER.into()),
             outage: Notify::new(),
             is_down: AtomicBool::new(false),
             warned_at: Mutex::default(),
