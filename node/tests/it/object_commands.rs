@@ -377,6 +377,9 @@ fn resolve_dead_letters_by_publisher(node: &Node) {
     assert_eq!(stdout(node, &command("--export")).lines().count(), 3);
     let exported = query(node, &command("--export --client small"));
     assert_eq!(exported["payload"]["data"], "job");
+    let by_id = format!("--export --id {}", exported["id"].as_str().unwrap());
+    assert_eq!(query(node, &command(&by_id)), exported);
+    assert_fails(node, &command("--export --id 9999"), "no dead letter");
     assert_eq!(stdout(node, &command("--user small")), "no dead letters\n");
     assert_fails(
         node,

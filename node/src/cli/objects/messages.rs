@@ -51,9 +51,9 @@ pub(in crate::cli) struct DeadLetterArgs {
     /// Print all of them with their payloads, as one JSON object per line
     #[arg(long, group = "action")]
     export: bool,
-    /// Retry or purge only this one
+    /// Retry, purge or export only this one
     #[arg(long, requires = "action")]
-    #[arg(conflicts_with_all = ["export", "user", "client", "reason"])]
+    #[arg(conflicts_with_all = ["user", "client", "reason"])]
     id: Option<u64>,
     #[command(flatten)]
     selector: SelectorArgs,
@@ -188,7 +188,10 @@ pub(super) async fn dead_letters(
         selector: args.selector.to_selector(),
     };
     if args.export {
-        return messages.export().await;
+        return match args.id {
+            Some(id) => messages.export_one(id).await,
+            None => messages.export().await,
+        };
     }
     if args.retry {
         return messages.retry(args.id, args.page.json).await;
@@ -276,6 +279,21 @@ impl Messages<'_> {
             }
             from = page.next;
         }
+    }
+
+    async fn export_one(&self, id: u64) -> Result<(), Failure> {
+        let request = PageRequest {
+            from: Some(id.to_string()),
+            limit: 1,
+        };
+        let page = self.fetch(List::DeadLetters, request).await?;
+        let first = page.messages.first();
+        let Some(message) = first.filter(|message| message.id == Some(id.to_string())) else {
+            let error = format!("`{}` has no dead letter with the ID {id}", self.name);
+            return Err(Problem::new(Code::NotFound, error).into());
+        };
+        self.catalog.output.json_line(message)?;
+        Ok(())
     }
 
     /// Fails if some stay dead letters for lack of room, or because they cannot be delivered.
