@@ -231,9 +231,14 @@ fn write_header(bytes: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Servers resolve `..` even if it is percent-encoded, and some decode `%2F` before they do.
+/// Servlet containers first strip what follows a `;`. A `/` cannot be refused: all the topics or
+/// client IDs of a fleet may have one.
 fn write_path_segment(bytes: &[u8], out: &mut Vec<u8>) -> EvalResult<()> {
     let mut parts = bytes.split(|byte| matches!(byte, b'/' | b'\\'));
-    if bytes.is_empty() || parts.any(|part| matches!(part, b"." | b"..")) {
+    let is_dot_segment = |part: &[u8]| {
+        matches!(part, [b'.'] | [b'.', b'.']) || part.starts_with(b".;") || part.starts_with(b"..;")
+    };
+    if bytes.is_empty() || parts.any(is_dot_segment) {
         return Err(EvalError::new(
             "a value in a path cannot be empty, or have `.` or `..` as a segment",
         ));
@@ -290,6 +295,7 @@ mod tests {
             (Line, "${v}", "[1,\n2]", "[1,2]"),
             (Line, "${raw(v)}", "a\nb", "a\nb"),
             (Url, "/${topic}", "a/?#é", "/a%2F%3F%23%C3%A9"),
+            (Url, "/${v}", "/a/b;c", "/%2Fa%2Fb%3Bc"),
             (Url, "/?q=${v}", "../&", "/?q=..%2F%26"),
             (Header, "${v}", "a\r\nb: c", "a%0D%0Ab: c"),
             (Header, "${v}", "  a b ", "%20%20a b%20"),
@@ -322,6 +328,8 @@ mod tests {
             (Escape::Line, "${v}", "1\n2"),
             (Escape::Url, "/a/${v}", ".."),
             (Escape::Url, "/a/${v}", "../b"),
+            (Escape::Url, "/a/${v}", "..;"),
+            (Escape::Url, "/a/${topic}", "b/.;x/c"),
             (Escape::Url, "/a/${v}${v}", "."),
             (Escape::Url, "/a/${v}", ""),
         ] {
