@@ -37,7 +37,13 @@ impl UnixTime {
             Value::Float(number) => Some(Self::from_number(*number as i128, number.fract())),
             Value::Text(text) => {
                 let nanos = parse_rfc3339(text).or_else(|_| parse_rfc3339(&format!("{text}Z")));
-                nanos.ok().map(Self::from_nanos)
+                let mut time = Self::from_nanos(nanos.ok()?);
+                let mut fraction = text.split_once('.').map_or("", |(_, after)| after);
+                // Nine digits are not taken to be exact: they often pad a coarser clock.
+                if take_digits(&mut fraction, 9).len() > 3 {
+                    time.resolution = time.resolution.min(NANOS_PER_MICRO);
+                }
+                Some(time)
             }
             _ => None,
         }

@@ -434,6 +434,20 @@ mod tests {
     }
 
     #[test]
+    fn text_keeps_microseconds_that_are_zero() {
+        for (text, added) in [
+            ("2023-11-14T22:13:20.000Z", 809_146),
+            ("2023-11-14T23:13:20.000+01:00", 809_146),
+            ("2023-11-14T22:13:20.000000Z", 146),
+            ("2023-11-14T22:13:20.000000000", 146),
+            ("2023-11-14T22:13:20.000000001Z", 1),
+        ] {
+            let time = point_time(&Value::from(text), 2, 809_146);
+            assert_eq!(time, Ok(1_700_000_000_000_000_000 + added), "{text}");
+        }
+    }
+
+    #[test]
     fn coarse_time_gets_the_sequence_as_its_nanoseconds() {
         for (given, expected) in [
             (Value::Missing, 2_000_005),
