@@ -10,18 +10,21 @@ use quorate_admin::api::{
 };
 use quorate_admin::{JsonBody, PathParam};
 use quorate_connectors::schemas::{check_replacement, message_types};
+use quorate_model::ids::Timestamp;
 use quorate_model::object::{
     Catalog, CatalogCommand, CatalogRejection, MAX_SCHEMA_BYTES, ObjectKind, PayloadSchema,
-    SchemaId,
+    SchemaId, SchemaRegistry,
 };
 use quorate_model::state::command::Command;
 use utoipa_axum::routes;
 
 use super::audience::is_visible;
-use super::catalog;
+use super::declarations::{Change, StoredSecrets};
 use super::settings::parse_name;
+use super::{catalog, edits, loss, settings};
 use crate::admin::access::{blocking, confirm};
 use crate::admin::caller::Caller;
+use crate::admin::discard;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::scope::Scope;
 
@@ -121,14 +124,30 @@ async fn update_schema(
     JsonBody(request): JsonBody<SchemaUpdate>,
 ) -> Result<Json<SchemaDetails>, Problem> {
     let descriptor_set = validate(&request.descriptor_set).await?;
-    let before = catalog::current(&node).await?;
+    let (before, secrets) = catalog::current_with_secrets(&node).await?;
     let latest = find(&before, scope, &name)?;
     let _schemas = catalog::preload_schemas(&before, scope, vec![descriptor_set.clone()]).await?;
     let mut id = latest.id.clone();
+    let mut resulting = before.schemas().clone();
+    let mut command = None;
     if latest.descriptor_set != descriptor_set {
         id.version += 1;
+        resulting = resulting.with(PayloadSchema {
+            id: id.clone(),
+            created: Timestamp::default(),
+            descriptor_set: descriptor_set.clone(),
+        });
         let checked = id.clone();
-        let command = blocking(move || replacement(&before, checked, descriptor_set)).await?;
+        let current = before.clone();
+        command = Some(blocking(move || replacement(&current, checked, descriptor_set)).await?);
+    }
+    let version = catalog::cluster_version(&node).await?;
+    let count = async {
+        let changes = plan_edits(&before, &secrets, scope, &id, &resulting, version)?;
+        loss::of_changes(&node, &before, &changes).await
+    };
+    discard::check(&caller, count).await?;
+    if let Some(command) = command {
         commit(&node, &caller, "schema.update", audit_target(&id), command).await?;
     }
     let outdated = outdated_sinks(&catalog::current(&node).await?, scope, &id);
@@ -150,7 +169,12 @@ async fn update_schema(
                 "sink `{sink}` lacks the new version so far: {}",
                 problem.error
             );
-            return Err(Problem { error, ..problem });
+            // A request for confirmation would imply that nothing has changed yet.
+            return Err(Problem {
+                error,
+                discards: None,
+                ..problem
+            });
         }
     }
     details(&node, scope, &name).await
@@ -223,6 +247,33 @@ fn replacement(
         })?;
     }
     Ok(CatalogCommand::AddSchema { id, descriptor_set })
+}
+
+/// The edits that give the sinks the version `latest`, which is among `schemas`.
+fn plan_edits(
+    current: &Catalog,
+    secrets: &StoredSecrets,
+    scope: Scope,
+    latest: &SchemaId,
+    schemas: &SchemaRegistry,
+    cluster_version: u16,
+) -> Result<Vec<Change>, Problem> {
+    let plan = |name: &str| -> Result<Change, Problem> {
+        let sink = catalog::find(current, scope, ObjectKind::Sink, name)?;
+        let draft = settings::merge(sink.spec.clone(), scope, &ObjectSettings::default())?;
+        let mut change = Change::update(&sink, draft, secrets, schemas, cluster_version)?;
+        edits::plan(&mut change, false, cluster_version)?;
+        Ok(change)
+    };
+    let mut changes = Vec::new();
+    for name in outdated_sinks(current, scope, latest) {
+        let change = plan(&name).map_err(|problem| {
+            let error = format!("sink `{name}`: {}", problem.error);
+            Problem { error, ..problem }
+        })?;
+        changes.push(change);
+    }
+    Ok(changes)
 }
 
 /// The names of the sinks whose current rule uses a version before `latest`.

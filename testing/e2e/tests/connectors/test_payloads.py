@@ -206,6 +206,20 @@ def test_waiting_messages_keep_their_schema_through_a_restore(rig, webhook, tmp_
     node.cli("schema", "delete", rig.name)
 
 
+def test_declined_schema_update_changes_nothing(rig, webhook, tmp_path):
+    versions = [Protoc(tmp_path / f"v{n}", f"int32 a{n} = 1;") for n in range(18)]
+    rig.node.cli("schema", "create", rig.name, versions[0].descriptors)
+    rig.sink(webhook.url, sql=decoding(rig, "r")).run("pause")
+    # A sink keeps 16 earlier rules.
+    for protoc in versions[1:17]:
+        rig.publish(protoc.encode("readings {}"))
+        rig.node.cli("schema", "update", rig.name, protoc.descriptors)
+    update = ["schema", "update", rig.name, versions[17].descriptors]
+    assert "nothing was changed" in execute(rig.node, *update).stderr
+    assert rig.node.query("schema", "show", rig.name)["schema"]["version"] == 17
+    assert rig.node.query(*update, "--yes")["schema"]["version"] == 18
+
+
 class Device:
     """A Sparkplug device, whose data has neither names nor types."""
 
