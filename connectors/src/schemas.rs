@@ -1,5 +1,7 @@
 //! Binds rules to versions of the cluster's Protobuf schemas.
 
+use std::collections::BTreeSet;
+
 use quorate_model::object::{MAX_SCHEMA_BYTES, ObjectName, ObjectSpec, SchemaId, SchemaRegistry};
 use quorate_model::tenant::TenantId;
 use quorate_rules::{Descriptors, MAX_DESCRIPTOR_SET_BYTES, Rule, Schemas};
@@ -70,6 +72,23 @@ pub fn check_replacement(
     rule.check_schemas(&schemas).map_err(InvalidSetting::new)
 }
 
+/// The names of the fields that a message type loses between two descriptor sets.
+pub fn removed_fields(old: &[u8], new: &[u8]) -> Result<BTreeSet<String>, InvalidSetting> {
+    let old = Descriptors::parse(old).map_err(InvalidSetting::new)?;
+    let new = Descriptors::parse(new).map_err(InvalidSetting::new)?;
+    Ok(old.fields_missing_from(&new))
+}
+
+/// The first of `fields` that follows a dot in the rule. Rules have no types, so it may be another
+/// value's field of the same name.
+pub fn first_field_used<'a>(sql: &'a str, fields: &BTreeSet<String>) -> Option<&'a str> {
+    let ends_name = |character: char| !character.is_alphanumeric() && character != '_';
+    sql.split('.')
+        .skip(1)
+        .filter_map(|rest| rest.trim_start_matches(['"', '\'']).split(ends_name).next())
+        .find(|name| fields.contains(*name))
+}
+
 pub(crate) fn rule_of(spec: &ObjectSpec) -> Option<Rule> {
     parse_rule(spec.connector()?.sql.as_deref()?).ok()
 }
@@ -111,4 +130,21 @@ pub(crate) fn compile(
     }
     rule.check_schemas(&schemas).map_err(InvalidSetting::new)?;
     Ok(schemas)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removed_field_is_found_only_as_a_whole_path_segment() {
+        let fields = BTreeSet::from([String::from("a0")]);
+        for (sql, expected) in [
+            ("SELECT r FROM t WHERE r.a0>0", Some("a0")),
+            (r#"SELECT r.b."a0" FROM t"#, Some("a0")),
+            ("SELECT r.a01, r.a0_b AS a0 FROM t", None),
+        ] {
+            assert_eq!(first_field_used(sql, &fields), expected, "{sql}");
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Compiled descriptor sets, as `protoc --descriptor_set_out` writes them.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use prost_reflect::prost::Message as _;
@@ -121,6 +121,24 @@ impl Descriptors {
     /// The full names, sorted.
     pub fn message_types(&self) -> impl Iterator<Item = &str> {
         self.0.full_names.keys().map(String::as_str)
+    }
+
+    /// The names of the fields that a message type has here, and no longer has in `newer`.
+    pub fn fields_missing_from(&self, newer: &Self) -> BTreeSet<String> {
+        let mut missing = BTreeSet::new();
+        for (name, index) in &self.0.full_names {
+            let Some(newer_index) = newer.0.full_names.get(name) else {
+                continue;
+            };
+            let newer_fields = &newer.0.types.messages[*newer_index].fields;
+            let kept: BTreeSet<&String> = newer_fields.iter().map(|field| &field.name).collect();
+            for field in &self.0.types.messages[*index].fields {
+                if !kept.contains(&field.name) {
+                    missing.insert(field.name.clone());
+                }
+            }
+        }
+        missing
     }
 
     /// Decodes a payload as `schema_decode` does, with a budget of its own.

@@ -9,7 +9,9 @@ use quorate_admin::api::{
     SchemaInfo, SchemaUpdate, TenantParam, UpdateOptions,
 };
 use quorate_admin::{JsonBody, PathParam};
-use quorate_connectors::schemas::{check_replacement, message_types};
+use quorate_connectors::schemas::{
+    check_replacement, first_field_used, message_types, removed_fields,
+};
 use quorate_model::ids::Timestamp;
 use quorate_model::object::{
     Catalog, CatalogCommand, CatalogRejection, MAX_SCHEMA_BYTES, ObjectKind, PayloadSchema,
@@ -24,7 +26,7 @@ use super::settings::parse_name;
 use super::{catalog, edits, loss, settings};
 use crate::admin::access::{blocking, confirm};
 use crate::admin::caller::Caller;
-use crate::admin::discard;
+use crate::admin::discard::{self, Loss};
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::scope::Scope;
 
@@ -130,8 +132,10 @@ async fn update_schema(
     let mut id = latest.id.clone();
     let mut resulting = before.schemas().clone();
     let mut command = None;
+    let mut total = Loss::default();
     if latest.descriptor_set != descriptor_set {
         id.version += 1;
+        total.include(of_removed_fields(&before, scope, latest, &descriptor_set)?);
         resulting = resulting.with(PayloadSchema {
             id: id.clone(),
             created: Timestamp::default(),
@@ -144,7 +148,8 @@ async fn update_schema(
     let version = catalog::cluster_version(&node).await?;
     let count = async {
         let changes = plan_edits(&before, &secrets, scope, &id, &resulting, version)?;
-        loss::of_changes(&node, &before, &changes).await
+        total.include(loss::of_changes(&node, &before, &changes).await?);
+        Ok::<_, Problem>(total)
     };
     discard::check(&caller, count).await?;
     if let Some(command) = command {
@@ -247,6 +252,31 @@ fn replacement(
         })?;
     }
     Ok(CatalogCommand::AddSchema { id, descriptor_set })
+}
+
+/// A missing field is no error in a rule, so a `WHERE` that names one silently excludes messages.
+fn of_removed_fields(
+    catalog: &Catalog,
+    scope: Scope,
+    old: &PayloadSchema,
+    descriptor_set: &[u8],
+) -> Result<Loss, Problem> {
+    let removed = removed_fields(&old.descriptor_set, descriptor_set).map_err(Problem::usage)?;
+    let mut total = Loss::default();
+    for sink in catalog.users_of_schema(&old.id.name) {
+        if is_visible(sink, scope)
+            && let Some(connector) = sink.spec.connector()
+            && let Some(sql) = &connector.sql
+            && let Some(field) = first_field_used(sql, &removed)
+        {
+            total.include(Loss::of_unknown_size(format!(
+                "the rule of sink `{}` names the field `{field}`, which the new version removes, \
+                 so it may skip or alter new messages",
+                sink.name.plain()
+            )));
+        }
+    }
+    Ok(total)
 }
 
 /// The edits that give the sinks the version `latest`, which is among `schemas`.
