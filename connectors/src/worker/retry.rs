@@ -223,6 +223,10 @@ pub(super) fn sanitize(text: &str, secrets: &Options, max_bytes: usize) -> Strin
         let parts = secret.split(|c: char| c.is_whitespace() || ":=&".contains(c));
         for part in std::iter::once(secret).chain(parts) {
             if part.len() >= MIN_MASKED_BYTES {
+                // In a JSON string, where some servers also escape `/`.
+                let escaped = part.replace('\\', "\\\\").replace('"', "\\\"");
+                text = text.replace(&escaped.replace('/', "\\/"), MASK);
+                text = text.replace(&escaped, MASK);
                 text = text.replace(part, MASK);
             }
         }
@@ -259,6 +263,15 @@ mod tests {
             sanitize("bad header Basic dTpw", &secrets, 100),
             "bad header Basic ***"
         );
+    }
+
+    #[test]
+    fn secret_is_masked_in_a_json_string() {
+        let mut secrets = Options::default();
+        secrets.set("header", r#"X-Key: ab"c/d\e"#);
+        for text in [r#"ab"c/d\e"#, r#"ab\"c/d\\e"#, r#"ab\"c\/d\\e"#] {
+            assert_eq!(sanitize(text, &secrets, 100), "***", "{text}");
+        }
     }
 
     #[test]
