@@ -425,7 +425,7 @@ pub fn body_limit(head: &Parts) -> usize {
         MAX_IMPORT_BYTES
     } else if is_import(head) {
         MAX_ACCESS_TEXT_BYTES
-    } else if head.uri.path() == PUBLISH_PATH {
+    } else if [PUBLISH_PATH, "/api/v1/rule-test"].contains(&head.uri.path()) {
         MAX_PUBLISH_BYTES
     } else if head.uri.path().starts_with("/api/v1/schemas") {
         MAX_SCHEMA_BODY_BYTES
@@ -472,6 +472,13 @@ mod tests {
         assert_eq!(uri.query(), Some("name=force=true&b=%26"));
         assert!(!take_discard_options(&mut uri).unwrap().force);
         assert!(take_discard_options(&mut Uri::from_static("/a?force=no")).is_err());
+    }
+
+    #[test]
+    fn rule_test_takes_a_payload_as_large_as_a_publish() {
+        let request = axum::http::Request::post("/api/v1/rule-test").body(());
+        let (head, ()) = request.unwrap().into_parts();
+        assert_eq!(body_limit(&head), MAX_PUBLISH_BYTES);
     }
 
     #[test]
