@@ -253,7 +253,8 @@ fn node_alarms(node: &TopologyNode, is_stale: bool) -> Vec<Alarm> {
                 "Changes to {} need a restart",
                 details.needs_restart.join(", ")
             ),
-            "Drain and restart the node, or undo the changes in its file and reload it.",
+            "Drain and restart the node, or undo the changes in its file and reload it. For a \
+             systemd credential, only a restart ends this alarm.",
         ));
     }
     for problem in &details.problems {
