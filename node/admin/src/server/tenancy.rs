@@ -20,8 +20,8 @@ pub(super) const PARAMETER: &str = "tenant";
 /// Every operation accepts these, because clients add them without regard to the operation.
 const COMMON_PARAMETERS: [&str; 2] = [PARAMETER, "force"];
 
-/// Every read accepts this, because the console of 0.3 sends it with lists that have no pages too.
-const V3_READ_PARAMETER: &str = "limit";
+/// Every read accepts this, because the console also sends it for some lists that have no pages.
+const COMMON_READ_PARAMETER: &str = "limit";
 
 /// Knows the query parameters of each operation, and so which operations are scoped.
 #[derive(Debug)]
@@ -114,8 +114,9 @@ impl Tenancy {
         for pair in pairs.filter(|pair| !pair.is_empty()) {
             let name = pair.split_once('=').map_or(pair, |(name, _)| name);
             let is_listed = listed.iter().any(|known| known == name);
-            let is_from_v3 = head.method.is_safe() && name == V3_READ_PARAMETER;
-            if !is_listed && !is_from_v3 && !COMMON_PARAMETERS.contains(&name) {
+            let is_common = COMMON_PARAMETERS.contains(&name)
+                || (head.method.is_safe() && name == COMMON_READ_PARAMETER);
+            if !is_listed && !is_common {
                 let hint = if listed.is_empty() {
                     String::from("this operation takes no query parameters")
                 } else {
