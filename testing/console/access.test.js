@@ -148,3 +148,42 @@ test('a join token is created and revoked', async (tab) => {
   await tab.complete(tab.button('Revoke', tab.rows('Join tokens', id)), 'Revoke');
   assert.deepEqual(await valid(), []);
 });
+
+const findRule = async (topic) => (await cluster.get('acl')).rules.find((r) => r.topic === topic);
+
+test("editing a rule keeps another operator's changes", async (tab) => {
+  await cluster.post('acl', { permission: 'allow', action: 'all', topic: 'shared', client: 'a' });
+  const { id } = await findRule('shared');
+  await tab.logIn();
+  await tab.visit('Rules');
+  await tab.button('Edit', tab.rows('Rules', 'shared')).click();
+  await cluster.call('PATCH', `acl/${id}`, { permission: 'deny', action: 'publish', priority: -5 });
+  const expected = { ...(await findRule('shared')), qos: [0, 1], client: null };
+  await tab.submit(tab.dialog, { QoS: '0,1', 'Client ID': '' }, 'Save');
+  await tab.sees('Rule updated', tab.page);
+  assert.deepEqual(await findRule('shared'), expected);
+});
+
+test('a rule is for anonymous clients until that is unchecked', async (tab) => {
+  const ANONYMOUS = 'Only anonymous clients';
+  const edit = tab.button('Edit', tab.rows('Rules', 'guests'));
+  await cluster.post('acl', {
+    permission: 'deny',
+    action: 'all',
+    topic: 'guests',
+    anonymous: true,
+  });
+  await tab.logIn();
+  await tab.visit('Rules');
+  await edit.click();
+  await tab.submit(tab.dialog, { User: 'eve' }, 'Save');
+  await tab.sees('cannot both name a user', tab.dialog);
+  await tab.submit(tab.dialog, { [ANONYMOUS]: false }, 'Save');
+  await tab.seesRow('Rules', 'guests', 'User eve');
+  await tab.complete(edit, 'Save', { User: '', [ANONYMOUS]: true });
+  await tab.seesRow('Rules', 'guests', 'Anonymous clients');
+  await tab.complete(edit, 'Save', { [ANONYMOUS]: false });
+  await tab.seesRow('Rules', 'guests', 'All clients');
+  await tab.complete(edit, 'Save');
+  await tab.sees('Nothing to change', tab.page);
+});

@@ -7,7 +7,7 @@ import {
   sourceLabel,
   warnOfHeldBack,
 } from '../lib/access.js';
-import { badge, card, inline, muted, prose } from '../lib/components.js';
+import { badge, card, inline, mono, muted, prose } from '../lib/components.js';
 import { confirmDialog, formDialog } from '../lib/dialog.js';
 import { h, patch } from '../lib/dom.js';
 import {
@@ -22,6 +22,7 @@ import {
 } from '../lib/form.js';
 import { capitalise } from '../lib/format.js';
 import { segment } from '../lib/http.js';
+import { changedValues } from '../lib/object-dialogs.js';
 import { param } from '../lib/router.js';
 import { api } from '../lib/session.js';
 import {
@@ -187,19 +188,24 @@ function addRule() {
 }
 
 /**
- * Sends only what has changed, which keeps the conditions that the form cannot show.
+ * Sends only what has changed, which keeps another operator's changes and the conditions that the
+ * form cannot show.
  *
  * @param {Api.RuleInfo} rule
  */
 function editRule(rule) {
-  const before = { ...rule, qos: rule.qos?.join(',') };
+  const before = { ...rule, qos: rule.qos?.join(','), anonymous: Boolean(rule.anonymous) };
   /**
    * @param {Condition} name
    * @param {string} label
-   * @param {Maybe<string>} [unset] What applies while the field is empty.
+   * @param {Maybe<string>} [regex] What applies while the field is empty.
    */
-  const condition = (name, label, unset) =>
-    field(name, label, { value: before[name], placeholder: unset ?? 'Any' });
+  const condition = (name, label, regex) =>
+    field(name, label, {
+      value: before[name],
+      placeholder: regex ? 'Unchanged' : 'Any',
+      hint: regex && ['A value replaces the pattern ', mono(regex), '.'],
+    });
   formDialog({
     title: `Edit rule ${rule.id}`,
     text: 'The change takes one step, so a right that stays is never interrupted.',
@@ -208,9 +214,13 @@ function editRule(rule) {
         field('permission', 'Permission', { options: PERMISSIONS, value: rule.permission }),
         field('action', 'Action', { options: ACTIONS, value: rule.action }),
       ),
-      field('topic', 'Topic filter', { value: rule.topic, required: Boolean(rule.topic) }),
+      field('topic', 'Topic filter', {
+        value: rule.topic,
+        required: Boolean(rule.topic),
+        hint: rule.literal && 'Matches exactly, until you change it.',
+      }),
       fieldRow(
-        condition('user', 'User', rule.anonymous ? 'Anonymous' : rule.user_regex),
+        condition('user', 'User', rule.user_regex),
         condition('client', 'Client ID', rule.client_regex),
       ),
       fieldRow(
@@ -221,26 +231,33 @@ function editRule(rule) {
         condition('group', 'Shared group'),
         field('priority', 'Priority', { type: 'number', required: true, value: rule.priority }),
       ),
+      field('anonymous', 'Only anonymous clients', { type: 'checkbox', checked: rule.anonymous }),
     ],
     action: 'Save',
-    /** @param {Omit<RuleValues, 'anonymous'> & Record<Condition | 'priority', string>} values */
+    /** @param {RuleValues & Record<Condition | 'priority', string>} values */
     submit(values) {
-      /** @param {Condition | 'topic'} name */
-      const changed = (name) => (values[name] !== before[name] && values[name]) || null;
+      if (values.anonymous && values.user)
+        throw new Error('a rule cannot both name a user and apply only to anonymous clients');
+      const changes = changedValues(values, before);
+      if (Object.keys(changes).length === 0) return null;
+      const clear = CONDITIONS.filter((name) => changes[name] === '');
+      if (changes.anonymous === false) clear.push('user');
       return api.patch(`acl/${segment(rule.id)}`, {
-        permission: values.permission,
-        action: values.action,
-        topic: changed('topic'),
-        user: changed('user'),
-        client: changed('client'),
-        address: changed('address'),
-        qos: changed('qos')?.split(',').map(Number) ?? null,
-        group: changed('group'),
-        clear: CONDITIONS.filter((name) => before[name] && !values[name]),
-        priority: Number(values.priority),
+        permission: changes.permission,
+        action: changes.action,
+        topic: changes.topic || undefined,
+        user: changes.user || undefined,
+        anonymous: changes.anonymous,
+        client: changes.client || undefined,
+        address: changes.address || undefined,
+        qos: changes.qos ? changes.qos.split(',').map(Number) : undefined,
+        group: changes.group || undefined,
+        clear,
+        priority: changes.priority ? Number(changes.priority) : undefined,
       });
     },
     done(result) {
+      if (!result) return toast('Nothing to change', null, 'info');
       const earlier = result.shadowed_by;
       if (earlier)
         toast('Rule updated', `It has no effect: rule ${earlier.id} decides first.`, 'warn');
