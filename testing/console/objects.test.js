@@ -16,6 +16,7 @@ const { cluster, test } = suite({
 });
 
 const publish = (topic, payload = MARKUP) => publisher.publishAsync(topic, payload, { qos: 1 });
+const customHandleAcks = (topic, payload, packet, ack) => ack(UNSPECIFIED_ERROR);
 const create = (kind, name, settings) =>
   cluster.post(`${kind}s`, { name, topics: [`${name}/#`], ...settings });
 
@@ -30,7 +31,6 @@ async function open(tab, location) {
  */
 async function createFailedQueue(name, count, publishAnother) {
   await create('queue', name, { max_attempts: 1 });
-  const customHandleAcks = (topic, payload, packet, ack) => ack(UNSPECIFIED_ERROR);
   const worker = await cluster.connect(name, { node: 'rep1', customHandleAcks });
   await worker.subscribeAsync(`$queue/${name}`, { qos: 1 });
   for (let index = 0; index < count; index++) await publish(`${name}/${index}`);
@@ -286,4 +286,58 @@ test('a retry says how many dead letters have no room', async (tab) => {
   await tab.complete(tab.button('Retry all'), 'Retry');
   await tab.sees('Retrying 2 dead letters; no room for 1 more', tab.page);
   await tab.seesRow('Dead letters', 'tight/large');
+});
+
+/** Confirms the open dialog, and expects to be asked again with the node's `count`. */
+async function confirmAfterRecount(tab, action, count) {
+  await tab.button(action, tab.dialog).click();
+  await tab.sees(count, tab.dialog.getByRole('alert'));
+  await tab.checkAccessibility();
+  await tab.submit(tab.dialog, { 'Accept the loss': true }, action);
+  await tab.dialog.waitFor({ state: 'detached' });
+}
+
+test('deleting a queue asks again if it has grown', async (tab) => {
+  await createFailedQueue('grown', 1);
+  await open(tab, 'queue?name=grown');
+  await tab.button('Delete').click();
+  await publish('grown/late');
+  await confirmAfterRecount(tab, 'Delete', 'holds 2 messages');
+
+  await createFailedQueue('same', 1);
+  await publish('same/waiting');
+  await tab.page.goto(`${cluster.url}/#/queue?name=same`);
+  await tab.heading('same').waitFor();
+  await tab.complete(tab.button('Delete'), 'Delete');
+});
+
+test('purging all dead letters asks again if there are more', async (tab) => {
+  await createFailedQueue('more', 1);
+  await open(tab, 'queue?name=more&view=dead-letters');
+  await tab.button('Purge all').click();
+  const worker = await cluster.connect('more', { node: 'rep1', customHandleAcks });
+  await worker.subscribeAsync('$queue/more', { qos: 1 });
+  await publish('more/late');
+  await waitUntil(async () => (await cluster.get('queues/more')).stats.dead_letters === 2);
+  await confirmAfterRecount(tab, 'Purge', 'discards 2 messages');
+});
+
+test('cancelling all delayed messages asks again if there are more', async (tab) => {
+  await publish('$delayed/7200/early');
+  await open(tab, 'delayed');
+  await tab.button('Cancel all').click();
+  await publish('$delayed/7200/late');
+  const { total } = await cluster.get('delayed');
+  await confirmAfterRecount(tab, 'Discard', `discards ${total} messages`);
+});
+
+test('deleting retained messages asks again if more match', async (tab) => {
+  const retain = (topic) => publisher.publishAsync(topic, 'x', { qos: 1, retain: true });
+  await retain('kept/early');
+  await open(tab, 'retained');
+  await tab.seesRow('Retained messages', 'kept/early');
+  await tab.complete(tab.button('Delete by filter'), 'Continue', { 'Topic filter': 'kept/#' });
+  await tab.sees('Delete 1 retained message', tab.dialog);
+  await retain('kept/late');
+  await confirmAfterRecount(tab, 'Delete', 'discards 2 messages');
 });

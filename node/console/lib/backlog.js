@@ -180,14 +180,14 @@ function bulkActions(path, total) {
  * @param {number} total
  */
 function actionsOnAll(path, total) {
-  const subject = `all dead letters (currently ${count(total)})`;
+  const subject = ['all dead letters ', h('span.stated-loss', `(currently ${count(total)})`)];
   const retryAll = () =>
-    retryMany(`Deliver ${subject} again?`, (from) =>
+    retryMany(['Deliver ', subject, ' again?'], (from) =>
       api.post(`${path}/retry`, undefined, { query: { from } }),
     );
   return [
     button('Retry all', retryAll, { admin: true }),
-    button('Purge all', () => purge(path, subject), { kind: 'danger', admin: true }),
+    button('Purge all', () => purge(path, subject, total), { kind: 'danger', admin: true }),
   ];
 }
 
@@ -253,12 +253,12 @@ function rowActions(path, { id, topic }) {
       kind: 'quiet',
       admin: true,
     }),
-    removeButton('Purge', () => purge(`${path}/${segment(present(id))}`, subject)),
+    removeButton('Purge', () => purge(`${path}/${segment(present(id))}`, subject, 1)),
   ];
 }
 
 /**
- * @param {string} text
+ * @param {Child} text
  * @param {(from: Maybe<string>) => Promise<Api.BulkResult>} send
  */
 function retryMany(text, send) {
@@ -312,13 +312,15 @@ function retry(path, subject) {
 /**
  * @param {DeadLetters | `${DeadLetters}/{}`} path
  * @param {Child} subject Says how many are deleted.
+ * @param {number} statedLoss
  */
-function purge(path, subject) {
+function purge(path, subject, statedLoss) {
   confirmDialog({
     title: 'Purge dead letters',
     text: ['Delete ', subject, '? This cannot be undone.'],
     action: 'Purge',
-    submit: () => api.delete(path, { force: true }),
+    statedLoss,
+    submit: (_, force) => api.delete(path, { force }),
     done: (result) => toast(`Purged ${plural(result.count, 'dead letter')}`),
   });
 }

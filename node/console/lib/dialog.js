@@ -51,6 +51,8 @@ export function openDialog(title, render, { wide = false, escapable = true } = {
  * @property {string} action The label of the submit button.
  * @property {boolean} [danger]
  * @property {boolean} [wide]
+ * @property {number} [statedLoss] How many messages `text` says are discarded. If the node still
+ *   counts as many, the operator is not asked again.
  * @property {(values: V, force: boolean) => R | Promise<R>} submit See `form`. `force` is whether
  *   the operator has accepted that these values discard messages.
  * @property {string | ((result: R) => void)} done A message, or what to do with the result.
@@ -65,7 +67,17 @@ export function openDialog(title, render, { wide = false, escapable = true } = {
  * @template [V=Record<string, string>]
  * @param {DialogSpec<V, R>} spec
  */
-export function formDialog({ title, text, fields, action, danger, wide, submit, done }) {
+export function formDialog({
+  title,
+  text,
+  fields,
+  action,
+  danger,
+  wide,
+  statedLoss,
+  submit,
+  done,
+}) {
   const warning = h('div.form', { role: 'alert', hidden: true });
   /** @type {?string} */
   let warnedValues = null;
@@ -77,10 +89,27 @@ export function formDialog({ title, text, fields, action, danger, wide, submit, 
   function warn(refusal, values) {
     warnedValues = JSON.stringify(values);
     // The checkbox has no name, so that it is not among the values.
-    const consent = field(null, 'Accept the loss', { type: 'checkbox' });
+    const consent = field(null, 'Accept the loss', {
+      type: 'checkbox',
+      hint: 'This includes any messages that arrive before you confirm.',
+    });
     warning.replaceChildren(notice('warn', prose(refusal.message)), consent);
     warning.hidden = false;
     descendant(consent, 'input').focus();
+  }
+
+  /** @param {V} values */
+  async function send(values) {
+    const isWarned = warnedValues === JSON.stringify(values);
+    if (isWarned) return submit(values, descendant(warning, 'input').checked);
+    try {
+      return await submit(values, false);
+    } catch (error) {
+      // Equality, because a lower count can be that of a scan that ran out of time.
+      const isAsStated = error instanceof ApiError && error.discards?.messages === statedLoss;
+      if (statedLoss && isAsStated) return submit(values, true);
+      throw error;
+    }
   }
 
   /** @param {() => void} close */
@@ -93,10 +122,9 @@ export function formDialog({ title, text, fields, action, danger, wide, submit, 
       ],
       /** @param {V} values */
       async submit(values) {
-        const isWarned = warnedValues === JSON.stringify(values);
         let result;
         try {
-          result = await submit(values, isWarned && descendant(warning, 'input').checked);
+          result = await send(values);
         } catch (error) {
           if (error instanceof ApiError && error.discards) return warn(error, values);
           throw error;

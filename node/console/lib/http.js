@@ -34,8 +34,12 @@ export class ApiError extends Error {
     this.code = code;
     /** Whether the node cannot confirm the key, and so shows only the cluster's health. */
     this.needsQuorum = code === 'no_quorum';
-    /** Whether the request would discard messages, and is accepted only with `force`. */
-    this.discards = false;
+    /**
+     * Set if the request would discard messages, and is accepted only with `force`.
+     *
+     * @type {Maybe<Api.Discards>}
+     */
+    this.discards = null;
   }
 }
 
@@ -90,6 +94,6 @@ export async function request(method, path, { key, query, body, signal } = {}) {
   const problem = json;
   const message = problem?.error ?? `the request failed with HTTP status ${response.status}`;
   const error = new ApiError(response.status, message, problem?.hint, problem?.code);
-  error.discards = Boolean(problem?.discards);
+  error.discards = problem?.discards;
   throw error;
 }

@@ -179,17 +179,18 @@ export function deleteObject(object) {
   const { kind, name, stats } = object;
   const isEmpty = stats?.messages === 0 && stats.dead_letters === 0;
   // Only the node's refusal says what a source leaves unread upstream.
-  const statesWholeLoss = !isEmpty && kind !== 'source';
+  const statedLoss = stats && kind !== 'source' ? stats.messages + stats.dead_letters : undefined;
   confirmDialog({
     title: `Delete ${kind}`,
     text: [
       'Delete ',
       h('strong', untrusted(name)),
       object.connector ? '? ' : ' and disconnect its subscribers? ',
-      isEmpty ? 'It holds no messages.' : describeLoss(object),
+      isEmpty ? h('span.stated-loss', 'It holds no messages.') : describeLoss(object),
     ],
     action: 'Delete',
-    submit: (_, force) => api.delete(objectPath(object), { force: force || statesWholeLoss }),
+    statedLoss,
+    submit: (_, force) => api.delete(objectPath(object), { force }),
     done() {
       toast(`${capitalise(kind)} deleted`);
       location.hash = href(`/${kind}s`);
@@ -206,7 +207,7 @@ function describeLoss({ kind, stats, connector }) {
   if (!stats) return 'All its messages will be lost. They cannot be counted at the moment.';
   const deadLetters = stats.dead_letters > 0 && ` and ${plural(stats.dead_letters, 'dead letter')}`;
   return [
-    h('strong', plural(stats.messages, 'message'), deadLetters),
+    h('strong.stated-loss', plural(stats.messages, 'message'), deadLetters),
     connector?.stream ? ' will not be delivered.' : ' will be lost. This cannot be undone.',
   ];
 }

@@ -121,9 +121,14 @@ function cancelOne({ id, topic }) {
 function cancelAll(total) {
   confirmDialog({
     title: 'Cancel all delayed messages',
-    text: `Discard all delayed messages (currently ${count(total)})? Those that are just being published are spared.`,
+    text: [
+      'Discard all delayed messages ',
+      h('span.stated-loss', `(currently ${count(total)})`),
+      '? Those that are just being published are spared.',
+    ],
     action: 'Discard',
-    submit: () => untilComplete((from) => api.delete('delayed', { from, force: true })),
+    statedLoss: total,
+    submit: (_, force) => untilComplete((from) => api.delete('delayed', { from, force })),
     done: (cancelled) => toast(`Cancelled ${plural(cancelled, 'delayed message')}`),
   });
 }

@@ -61,7 +61,7 @@ function deleteMessage({ topic, short_topic }) {
     title: 'Delete retained message',
     text: ['Delete the retained message of ', mono(topic), '? This cannot be undone.'],
     action: 'Delete',
-    submit: () => deleteMatching(short_topic ? { short_topic } : { filter: topic }),
+    submit: () => deleteMatching(short_topic ? { short_topic } : { filter: topic }, true),
     done: 'Retained message deleted',
   });
 }
@@ -89,12 +89,15 @@ function confirmDeleteMatching({ filter, total }) {
   confirmDialog({
     title: 'Delete retained messages',
     text: [
-      `Delete ${plural(total, 'retained message')} matching `,
+      'Delete ',
+      h('span.stated-loss', plural(total, 'retained message')),
+      ' matching ',
       mono(filter),
       '? This cannot be undone.',
     ],
     action: 'Delete',
-    submit: () => deleteMatching({ filter }),
+    statedLoss: total,
+    submit: (_, force) => deleteMatching({ filter }, force),
     done: (deleted) => toast(`Deleted ${plural(deleted, 'retained message')}`),
   });
 }
@@ -103,11 +106,12 @@ function confirmDeleteMatching({ filter, total }) {
  * Repeats the request, which works for a limited time, until no matching message is left.
  *
  * @param {{filter: string} | {short_topic: string}} selector
+ * @param {boolean} force
  */
-async function deleteMatching(selector) {
+async function deleteMatching(selector, force) {
   let total = 0;
   for (;;) {
-    const { deleted, remaining } = await api.delete('retained', { ...selector, force: true });
+    const { deleted, remaining } = await api.delete('retained', { ...selector, force });
     total += deleted;
     if (remaining === 0 || deleted === 0) return total;
   }
