@@ -296,3 +296,43 @@ test('a viewer can browse, but is offered no changes', async (tab) => {
     assert.deepEqual(await tab.main.locator('.button').allInnerTexts(), buttons);
   }
 });
+
+/** Submits a new sink, and holds its request back until the returned function is called. */
+async function submitHeldSink(tab, name, url) {
+  const { promise, resolve } = Promise.withResolvers();
+  await open(tab, 'sinks');
+  await tab.page.route('**/api/v1/sinks*', async (route) => {
+    if (route.request().method() === 'POST') await promise;
+    await route.fallback();
+  });
+  await tab.button('Create sink').click();
+  await tab.submit(tab.dialog, { Name: name, URL: url, 'Topic filters': 'held/#' }, 'Create');
+  await tab.sees('Testing the connection', tab.dialog);
+  return resolve;
+}
+
+test('a dialog cannot be cancelled while its request runs', async (tab) => {
+  const release = await submitHeldSink(tab, 'held', `mqtt://${CLOSED_PORT}`);
+  assert.ok(await tab.button('Cancel').isDisabled());
+  assert.ok(await tab.button('Close').isDisabled());
+  await tab.page.keyboard.press('Escape');
+  release();
+  await tab.sees('Skip connection test', tab.dialog.getByRole('alert'));
+  await tab.button('Cancel').click();
+  await tab.dialog.waitFor({ state: 'detached' });
+});
+
+test('a result that arrives after Back is reported, and stays on the page', async (tab) => {
+  for (const [url, report] of [
+    [`mqtt://${CLOSED_PORT}`, 'Create sink failed'],
+    [target.endpoint('left').url, 'Sink created'],
+  ]) {
+    const release = await submitHeldSink(tab, 'left', url);
+    await tab.page.goBack();
+    await tab.heading('Overview').waitFor();
+    const location = tab.page.url();
+    release();
+    await tab.sees(report, tab.page);
+    assert.equal(await tab.page.evaluate(() => document.URL), location);
+  }
+});

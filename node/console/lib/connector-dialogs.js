@@ -58,7 +58,7 @@ export function createConnector(kind) {
     action: 'Create',
     send: ({ no_test, force }, settings) =>
       api.post(`${kind}s`, settings, { query: { no_test, force } }),
-    done: (object) => showCreated(present(object)),
+    done: (object, isAbandoned) => showCreated(present(object), isAbandoned),
   });
 }
 
@@ -123,7 +123,7 @@ export function pauseOrResume(object, verb) {
  * @param {string} spec.action
  * @param {(query: {no_test: boolean, force: boolean, reprocess?: boolean}, settings: Settings) =>
  *   Promise<Api.ObjectInfo>} spec.send
- * @param {string | ((object: ?Api.ObjectInfo) => void)} spec.done
+ * @param {string | ((object: ?Api.ObjectInfo, isAbandoned: boolean) => void)} spec.done
  */
 async function connectorDialog(kind, initial, { send, ...dialog }) {
   const systems = await loadSystems(kind);

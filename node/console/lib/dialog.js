@@ -1,5 +1,6 @@
 /** Modal dialogs: for reading, for forms, for confirmations and for secrets. */
 
+import { present } from './assert.js';
 import { notice, prose } from './components.js';
 import { descendant, h } from './dom.js';
 import { button, field, form, iconButton, submitButton } from './form.js';
@@ -8,6 +9,7 @@ import { refreshAll } from './resource.js';
 import { toast } from './toast.js';
 
 /** @import { Child, Props } from './dom.js' */
+/** @import { Failure } from './http.js' */
 
 /**
  * @param {string} title
@@ -20,11 +22,14 @@ import { toast } from './toast.js';
 export function openDialog(title, render, { wide = false, escapable = true } = {}) {
   const lifetime = new AbortController();
   const close = () => dialog.close();
+  const isBusy = () => dialog.querySelector('form[aria-busy]') !== null;
   /** @type {Props} */
   const attributes = {
     class: wide && 'wide',
     'aria-label': title,
-    oncancel: (event) => void (escapable || event.preventDefault()),
+    oncancel(event) {
+      if (!escapable || isBusy()) event.preventDefault();
+    },
     onclose() {
       lifetime.abort();
       dialog.remove();
@@ -55,13 +60,16 @@ export function openDialog(title, render, { wide = false, escapable = true } = {
  *   counts as many, the operator is not asked again.
  * @property {(values: V, force: boolean) => R | Promise<R>} submit See `form`. `force` is whether
  *   the operator has accepted that these values discard messages.
- * @property {string | ((result: R) => void)} done A message, or what to do with the result.
+ * @property {string | ((result: R, isAbandoned: boolean) => void)} done A message, or what to do
+ *   with the result. `isAbandoned` is whether the dialog had closed by then, as it does on Back.
  */
 
 /**
  * Shows a form, or a confirmation if there are no `fields`. The dialog stays open if `submit`
  * fails; otherwise the page is refreshed. If the node refuses because messages would be discarded,
  * the dialog shows how many, with a checkbox to accept that.
+ *
+ * A request cannot be taken back, so the dialog cannot be cancelled while it waits for one.
  *
  * @template R
  * @template [V=Record<string, string>]
@@ -112,29 +120,41 @@ export function formDialog({
     }
   }
 
-  /** @param {() => void} close */
-  const content = (close) =>
-    form({
+  /**
+   * @param {() => void} close
+   * @param {AbortSignal} closed
+   */
+  function content(close, closed) {
+    const cancel = button('Cancel', close);
+    return form({
       fields: [text && h('p', text), fields, warning],
-      buttons: [
-        button('Cancel', close),
-        submitButton(action, danger ? { kind: 'primary danger' } : {}),
-      ],
+      buttons: [cancel, submitButton(action, danger ? { kind: 'primary danger' } : {})],
       /** @param {V} values */
       async submit(values) {
+        const exits = [
+          cancel,
+          present(cancel.closest('dialog')?.querySelector('.dialog-close button')),
+        ];
         let result;
         try {
+          for (const exit of exits) exit.toggleAttribute('disabled', true);
           result = await send(values);
         } catch (error) {
+          const { message } = /** @type {Failure} */ (error);
+          if (closed.aborted) return toast(`${title} failed`, prose(message), 'bad');
           if (error instanceof ApiError && error.discards) return warn(error, values);
           throw error;
+        } finally {
+          for (const exit of exits) exit.toggleAttribute('disabled', false);
         }
+        const isAbandoned = closed.aborted;
         close();
         refreshAll();
         if (typeof done === 'string') toast(done);
-        else done(result);
+        else done(result, isAbandoned);
       },
     });
+  }
   openDialog(title, content, { wide });
 }
 

@@ -107,10 +107,13 @@ export function nameField() {
   });
 }
 
-/** @param {Api.ObjectInfo} object */
-export function showCreated({ kind, name }) {
+/**
+ * @param {Api.ObjectInfo} object
+ * @param {boolean} isAbandoned
+ */
+export function showCreated({ kind, name }, isAbandoned) {
   toast(`${capitalise(kind)} created`);
-  location.hash = href(`/${kind}`, { name });
+  if (!isAbandoned) location.hash = href(`/${kind}`, { name });
 }
 
 /**
@@ -191,9 +194,9 @@ export function deleteObject(object) {
     action: 'Delete',
     statedLoss,
     submit: (_, force) => api.delete(objectPath(object), { force }),
-    done() {
+    done(_, isAbandoned) {
       toast(`${capitalise(kind)} deleted`);
-      location.hash = href(`/${kind}s`);
+      if (!isAbandoned) location.hash = href(`/${kind}s`);
     },
   });
 }

@@ -79,7 +79,9 @@ function askForFilter() {
       filter,
       ...(await api.get('retained', { filter, limit: 1 })),
     }),
-    done: confirmDeleteMatching,
+    done(matches, isAbandoned) {
+      if (!isAbandoned) confirmDeleteMatching(matches);
+    },
   });
 }
 
