@@ -254,3 +254,20 @@ test('the configuration of any node is shown with its origins', async (tab) => {
   await tab.sees('1 in total');
   await tab.seesRow('Configuration', 'mqtt.max_inflight', '17', '--set');
 });
+
+test('a double click publishes once', async (tab) => {
+  const client = await cluster.connect('door');
+  await client.subscribeAsync('door', { qos: 1 });
+  await tab.logIn();
+  await tab.visit('Publish and subscribe');
+  const form = tab.region('Publish');
+  await tab.submit(form, { Topic: 'door', Payload: 'open', QoS: '1: at least once' }, 'Publish');
+  await tab.sees('Message published', tab.page);
+  await tab.page.mouse.down({ clickCount: 2 });
+  await tab.page.mouse.up({ clickCount: 2 });
+  await form.locator('form:not([aria-busy])').waitFor();
+  await tab.submit(form, { Payload: 'close' }, 'Publish');
+  const payloads = () => client.received.map(({ payload }) => String(payload));
+  await waitUntil(() => payloads().includes('close'));
+  assert.deepEqual(payloads(), ['open', 'close']);
+});

@@ -203,7 +203,12 @@ export function segmented(label, options, selected, onchange) {
  * @param {ButtonOptions} [options]
  */
 export function submitButton(label, options) {
-  return button(label, null, { type: 'submit', kind: 'primary', ...options });
+  const element = button(label, null, { type: 'submit', kind: 'primary', ...options });
+  // A request can finish between the two clicks of a double click.
+  element.addEventListener('click', (event) => {
+    if (event.detail > 1) event.preventDefault();
+  });
+  return element;
 }
 
 /**
