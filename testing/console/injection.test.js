@@ -286,3 +286,38 @@ test('long and right-to-left text cannot disturb the layout', async (tab) => {
   await tab.page.setViewportSize({ width: 375, height: 740 });
   await waitUntil(() => tab.fits());
 });
+
+test('names that differ in outer spaces or quotes are shown and typed apart', async (tab) => {
+  const shown = { pump: 'pump', 'pump ': '"pump "', '"pump "': String.raw`"\"pump \""` };
+  for (const id of Object.keys(shown)) await connect(id);
+  await tab.logIn();
+  await tab.visit('Clients');
+  await tab.fill(tab.main, { Search: 'pump' });
+  for (const [id, text] of Object.entries(shown)) {
+    const href = await tab.link(text).getAttribute('href');
+    assert.equal(new URLSearchParams(href.split('?')[1]).get('id'), id);
+  }
+
+  await tab.visit('Bans');
+  for (const [id, text] of Object.entries(shown)) {
+    await tab.complete(tab.button('Add ban'), 'Ban', { Value: text });
+    const { bans } = await cluster.get('bans');
+    assert.ok(bans.some(({ subject }) => subject === `client:${id}`));
+  }
+});
+
+test('a payload and a password keep their quotes', async (tab) => {
+  const text = '"text "';
+  await tab.logIn();
+  await tab.visit('Users');
+  await tab.complete(tab.button('Add user'), 'Add', { Name: 'quoted', Password: text });
+  await connect('quoted', { username: 'quoted', password: text });
+  await tab.visit('Publish and subscribe');
+  await tab.submit(
+    tab.region('Publish'),
+    { Topic: 'quoted', Payload: text, Retain: true },
+    'Publish',
+  );
+  await tab.visit('Retained messages');
+  await tab.seesRow('Retained messages', 'quoted', text);
+});

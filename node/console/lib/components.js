@@ -9,6 +9,7 @@ import {
   dateTime,
   printable,
   printableLines,
+  printableName,
 } from './format.js';
 import { icon } from './icons.js';
 import { href, tenantHref } from './router.js';
@@ -35,10 +36,11 @@ const MAX_REASON_LENGTH = 2000;
  * Shows text that a client or an operator chose: on one line, isolated and bounded.
  *
  * @param {string | Falsy} text
+ * @param {typeof printable} [format]
  */
-export function untrusted(text) {
+export function untrusted(text, format = printableName) {
   if (!text) return muted(NONE);
-  return h('bdi.untrusted', { dir: 'ltr', title: printable(text, 1000) }, printable(text));
+  return h('bdi.untrusted', { dir: 'ltr', title: format(text, 1000) }, format(text));
 }
 
 /**
@@ -48,6 +50,15 @@ export function untrusted(text) {
  */
 export function mono(text) {
   return h('span.mono', untrusted(text));
+}
+
+/**
+ * Like `mono`, but never adds quotes, which would change the meaning of a payload.
+ *
+ * @param {string} text
+ */
+export function monoData(text) {
+  return h('span.mono', untrusted(text, printable));
 }
 
 /**

@@ -101,6 +101,7 @@ function editSection(section, settings, optional) {
   const keyField = (key) =>
     field(key, key, {
       value: initial[key],
+      'data-verbatim': true,
       type: SECRET_KEY.test(key) ? 'password' : 'text',
       autocomplete: SECRET_KEY.test(key) ? 'new-password' : 'off',
       placeholder: SECRET_KEY.test(key) && key in settings ? 'Unchanged' : PLACEHOLDERS[key],

@@ -174,7 +174,7 @@ function optionField(option, value) {
  */
 function controlSpec({ input, secret, default: fallback }, value) {
   if (input === 'switch') return { type: 'checkbox', checked: (value ?? fallback) === 'true' };
-  const text = { value, placeholder: fallback, class: 'mono' };
+  const text = { value, placeholder: fallback, class: 'mono', 'data-verbatim': true };
   if (input !== 'text' || value?.includes('\n')) return { ...text, type: 'textarea', rows: 2 };
   if (secret) return { ...text, type: 'password', autocomplete: 'new-password' };
   return text;

@@ -264,9 +264,18 @@ export function controlsOf(element) {
   return /** @type {Control[]} */ ([...element.querySelectorAll('input, select, textarea')]);
 }
 
-/** @param {Control} control */
+/**
+ * A name can be typed in quotes, as it is shown. An input for a setting, in which quotes have a
+ * meaning of their own, opts out with `data-verbatim`.
+ *
+ * @param {Control} control
+ */
 export function valueOf(control) {
   const isCheckbox = control instanceof HTMLInputElement && control.type === 'checkbox';
   if (isCheckbox) return control.checked;
-  return control.hasAttribute('data-quoted') ? unquote(control.value) : control.value;
+  const unquoted = unquote(control.value);
+  if (control.hasAttribute('data-quoted')) return unquoted;
+  const takesName =
+    ['text', 'search'].includes(control.type) && !control.hasAttribute('data-verbatim');
+  return takesName && needsQuotes(unquoted) ? unquoted : control.value;
 }

@@ -34,12 +34,40 @@ export function printable(text, maxLength = 200) {
 }
 
 /**
- * Whether a field would drop or hide a part of `text`.
+ * Like `printable`, but quotes a name that would look like another one.
+ *
+ * @param {string} name
+ * @param {number} [maxLength]
+ */
+export function printableName(name, maxLength) {
+  const escaped = printable(name, Infinity);
+  const isAmbiguous = escaped !== escaped.trim() || looksQuoted(name);
+  return printable(isAmbiguous ? JSON.stringify(name) : name, maxLength);
+}
+
+/**
+ * Whether a field would drop or hide a part of `text`, or take it for other text in quotes.
  *
  * @param {string} text
  */
 export function needsQuotes(text) {
+  return hasHiddenPart(text) || looksQuoted(text);
+}
+
+/** @param {string} text */
+function hasHiddenPart(text) {
   return text !== text.trim() || text.search(UNPRINTABLE) >= 0;
+}
+
+/**
+ * Whether `text` could be the quoted form of text that `needsQuotes`.
+ *
+ * @param {string} text
+ */
+function looksQuoted(text) {
+  if (!text.startsWith('"') || !text.endsWith('"')) return false;
+  const inner = text.slice(1, -1);
+  return inner.includes('\\') || hasHiddenPart(inner);
 }
 
 /**

@@ -1,7 +1,7 @@
 /** Message payloads: as a one-line preview, and in full: decoded, as JSON, text or a hex dump. */
 
 import { present } from './assert.js';
-import { badge, inline, mono, muted, notice } from './components.js';
+import { badge, inline, monoData, muted, notice } from './components.js';
 import { h, patch } from './dom.js';
 import { segmented } from './form.js';
 import { bytes, printableLines } from './format.js';
@@ -17,9 +17,9 @@ const JSON_TOKEN = /"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:"]+/g
 /** @param {Api.Payload} payload */
 export function payloadPreview(payload) {
   if (payload.size === 0) return muted('Empty');
-  if (payload.decoded) return inline(badge('Decoded'), mono(payload.decoded));
-  if (payload.encoding === 'plain') return mono(payload.data);
-  return inline(badge('Binary'), mono(hex(toBytes(payload).subarray(0, BYTES_PER_LINE))));
+  if (payload.decoded) return inline(badge('Decoded'), monoData(payload.decoded));
+  if (payload.encoding === 'plain') return monoData(payload.data);
+  return inline(badge('Binary'), monoData(hex(toBytes(payload).subarray(0, BYTES_PER_LINE))));
 }
 
 /** @param {Api.Payload} payload */

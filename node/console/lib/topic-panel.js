@@ -14,7 +14,7 @@ import {
 } from './components.js';
 import { descendant, h, patch } from './dom.js';
 import { field, selectOptions } from './form.js';
-import { NONE, ago, bytes, isNumber, plural, printable } from './format.js';
+import { NONE, ago, bytes, isNumber, plural, printable, printableName } from './format.js';
 import { userName } from './mqtt.js';
 import { createPayloadViewer } from './payload.js';
 import { Resource, orNull } from './resource.js';
@@ -84,7 +84,7 @@ function newer(stored, previewed) {
 function topicHeading(topic) {
   return h(
     'header.card-header',
-    h('h2', h('bdi.mono', { dir: 'ltr' }, printable(topic, 1000))),
+    h('h2', h('bdi.mono', { dir: 'ltr' }, printableName(topic, 1000))),
     inline(
       link('/subscribers', { topic }, 'Who receives'),
       isAdmin() && [link('/trace', { topic }, 'Trace'), link('/publish', { topic }, 'Publish')],

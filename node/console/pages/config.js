@@ -88,7 +88,10 @@ function setKey() {
     text: ['A lower limit in ', mono('sessions.*'), ' drops the queued messages that exceed it.'],
     fields: [
       field('key', 'Key', { required: true, placeholder: 'mqtt.max_inflight', hint }),
-      field('value', 'Value', { hint: prose('Written as for `--set`, such as `64` or `20GB`.') }),
+      field('value', 'Value', {
+        'data-verbatim': true,
+        hint: prose('Written as for `--set`, such as `64` or `20GB`.'),
+      }),
     ],
     action: 'Set',
     submit: ({ key, value }, force) =>
