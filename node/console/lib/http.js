@@ -65,6 +65,10 @@ export function segment(value) {
  * @param {{key?: ?string, query?: Params, body?: unknown, signal?: AbortSignal}} [options]
  */
 export async function request(method, path, { key, query, body, signal } = {}) {
+  // A browser resolves these segments, even if they are encoded, and so would call another endpoint.
+  if (path.split('/').some((part) => part === '.' || part === '..'))
+    throw new ApiError(400, 'a browser cannot send the name `.` or `..`', 'use the command line');
+
   /** @type {Record<string, string>} */
   const headers = {};
   if (key) headers.Authorization = `Bearer ${key}`;

@@ -45,7 +45,11 @@ function addOperator() {
   formDialog({
     title: 'Add operator',
     fields: [
-      field('name', 'Name', { required: true }),
+      field('name', 'Name', {
+        required: true,
+        pattern: '(?!\\.\\.?$).*',
+        title: 'Any name but . and ..',
+      }),
       newPasswordField('Password', PASSWORD_HINT),
       roleField(),
       confinementField(),
