@@ -271,3 +271,17 @@ test('a double click publishes once', async (tab) => {
   await waitUntil(() => payloads().includes('close'));
   assert.deepEqual(payloads(), ['open', 'close']);
 });
+
+test('a message says how many user properties are not shown', async (tab) => {
+  const client = await cluster.connect('tagger');
+  const userProperties = { tag: Array(25).fill('x') };
+  await client.publishAsync('tagged', 'x', {
+    qos: 1,
+    retain: true,
+    properties: { userProperties },
+  });
+  await tab.logIn();
+  await tab.visit('Retained messages');
+  await tab.button('View', tab.rows('Retained messages', 'tagged')).click();
+  await tab.sees('and 5 more', tab.dialog);
+});

@@ -16,13 +16,15 @@ import {
 import { openDialog } from './dialog.js';
 import { h } from './dom.js';
 import { button } from './form.js';
-import { bytes } from './format.js';
+import { bytes, count } from './format.js';
 import { userName } from './mqtt.js';
 import { payloadPreview, payloadViewer } from './payload.js';
 import { column } from './table.js';
 
 /** @import { Fact } from './components.js' */
 /** @import { Column } from './table.js' */
+
+const MAX_USER_PROPERTIES = 20;
 
 /** @type {Column<Api.StoredMessageInfo>[]} */
 export const CONTENT_COLUMNS = [
@@ -82,9 +84,12 @@ export function messageFacts({ topic, qos, payload, user, expires, properties },
    * @returns {Fact}
    */
   const optional = (label, value) => value && [label, mono(value)];
-  const userProperties = (properties.user_properties ?? [])
-    .slice(0, 20)
-    .map(({ name, value }) => `${name}=${value}`);
+  const userProperties = properties.user_properties ?? [];
+  const shown = userProperties
+    .slice(0, MAX_USER_PROPERTIES)
+    .map(({ name, value }) => mono(`${name}=${value}`));
+  const omitted = userProperties.length - shown.length;
+  if (omitted > 0) shown.push(muted(`and ${count(omitted)} more`));
   return facts([
     ['Topic', mono(topic)],
     ['QoS', qos],
@@ -95,6 +100,6 @@ export function messageFacts({ topic, qos, payload, user, expires, properties },
     optional('Content type', properties.content_type),
     optional('Response topic', properties.response_topic),
     optional('Correlation data', properties.correlation_data),
-    userProperties.length > 0 && ['User properties', inline(userProperties.map(mono))],
+    shown.length > 0 && ['User properties', inline(shown)],
   ]);
 }
