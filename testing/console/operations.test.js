@@ -169,3 +169,10 @@ test('a change reports its warnings, and the nodes that have not confirmed it', 
   await tab.button('Done').click();
   await tab.seesRow(VALUES, 'mqtt.max_packet_size');
 });
+
+test('saving an unchanged listener changes nothing', async (tab) => {
+  await tab.logIn();
+  await tab.visit('Listeners');
+  await tab.complete(tab.button('Edit').first(), 'Save');
+  await tab.sees('Nothing to change', tab.page);
+});

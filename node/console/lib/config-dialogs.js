@@ -24,7 +24,8 @@ const PLACEHOLDERS = {
 };
 
 /**
- * Sets the keys of `section` that differ from `initial`, all in one change.
+ * Sets the keys of `section` that differ from `initial`, all in one change. Returns null if there
+ * are none.
  *
  * @param {string} section
  * @param {Record<string, string>} entered
@@ -33,6 +34,7 @@ const PLACEHOLDERS = {
  */
 function setChanged(section, entered, force, initial = {}) {
   const changed = Object.entries(entered).filter(([key, text]) => text !== (initial[key] ?? ''));
+  if (changed.length === 0) return null;
   const values = Object.fromEntries(changed.map(([key, text]) => [`${section}.${key}`, text]));
   return api.post('cluster/config', { values }, { query: { force } });
 }
@@ -132,9 +134,11 @@ function unsetSection(section) {
 
 /**
  * @param {string} title
- * @param {Api.ConfigApplied} outcome
+ * @param {?Api.ConfigApplied} outcome
  */
-export function showOutcome(title, { warnings, unconfirmed }) {
+export function showOutcome(title, outcome) {
+  if (!outcome) return toast('Nothing to change', null, 'info');
+  const { warnings, unconfirmed } = outcome;
   if (warnings.length + unconfirmed.length === 0) return toast(title);
   openDialog(title, (close) =>
     h(
