@@ -341,3 +341,10 @@ test('deleting retained messages asks again if more match', async (tab) => {
   await retain('kept/late');
   await confirmAfterRecount(tab, 'Delete', 'discards 2 messages');
 });
+
+test('a form refuses numbers that the API cannot read', async (tab) => {
+  await open(tab, 'queues');
+  await tab.button('Create queue').click();
+  await tab.fill(tab.dialog, { Prefetch: '70000', Attempts: '5000000000' });
+  assert.equal(await tab.dialog.locator('input:out-of-range').count(), 2);
+});

@@ -34,6 +34,8 @@ export const OVERFLOW_LABELS = { 'drop-oldest': 'Drop oldest', refuse: 'Refuse n
 
 const SIZE_UNITS = ['B', 'KB', 'MB', 'GB'];
 const MAX_PARTITIONS = 32;
+const MAX_PREFETCH = 2 ** 16 - 1;
+const MAX_ATTEMPTS = 2 ** 32 - 1;
 const OPTIONAL = { required: false, placeholder: 'Default' };
 
 /**
@@ -285,13 +287,13 @@ export function limitFields(kind, values) {
     kind === 'queue' && [
       fieldRow(
         setting('ack_timeout', 'Ack timeout'),
-        setting('max_attempts', 'Attempts', { type: 'number', min: 1 }),
+        setting('max_attempts', 'Attempts', { type: 'number', min: 1, max: MAX_ATTEMPTS }),
         setting('alarm_age', 'Alarm age'),
       ),
       fieldRow(
         setting('backoff', 'First backoff'),
         setting('max_backoff', 'Longest backoff'),
-        setting('prefetch', 'Prefetch', { type: 'number', min: 1 }),
+        setting('prefetch', 'Prefetch', { type: 'number', min: 1, max: MAX_PREFETCH }),
       ),
     ],
     !hasPolicy &&

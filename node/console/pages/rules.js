@@ -46,6 +46,7 @@ import { toast } from '../lib/toast.js';
 
 /** @type {Condition[]} */
 const CONDITIONS = ['user', 'client', 'address', 'qos', 'group'];
+const PRIORITY_LIMITS = { min: -(2 ** 31), max: 2 ** 31 - 1, required: true };
 const QOS_LIST = '[012](,[012])*';
 /** @type {Choice<Api.Permission>[]} */
 const PERMISSIONS = [
@@ -229,7 +230,7 @@ function editRule(rule) {
       ),
       fieldRow(
         condition('group', 'Shared group'),
-        field('priority', 'Priority', { type: 'number', required: true, value: rule.priority }),
+        field('priority', 'Priority', { type: 'number', value: rule.priority, ...PRIORITY_LIMITS }),
       ),
       field('anonymous', 'Only anonymous clients', { type: 'checkbox', checked: rule.anonymous }),
     ],
