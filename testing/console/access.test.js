@@ -188,7 +188,7 @@ test('a rule is for anonymous clients until that is unchecked', async (tab) => {
   await tab.sees('Nothing to change', tab.page);
 });
 
-test('an operator named .. is not added, and its removal calls no other endpoint', async (tab) => {
+test('an operator named .. is not added', async (tab) => {
   const password = 'a long password';
   await tab.logIn();
   await tab.visit('Operators');
@@ -197,8 +197,6 @@ test('an operator named .. is not added, and its removal calls no other endpoint
   assert.equal(await tab.dialog.locator('input:invalid').count(), 1);
   await tab.button('Cancel').click();
 
-  await cluster.post('operators', { name: '..', password, role: 'viewer' });
-  await tab.button('Remove', tab.rows('Operators', '..')).click();
-  await tab.button('Remove', tab.dialog).click();
-  await tab.sees('use the command line', tab.dialog);
+  const request = cluster.post('operators', { name: '..', password, role: 'viewer' });
+  await assert.rejects(request, /cannot be named/);
 });

@@ -41,6 +41,10 @@ async fn add_operator(
     scope: Scope,
     JsonBody(request): JsonBody<NewOperator>,
 ) -> Result<(StatusCode, Json<OperatorInfo>), Problem> {
+    // Browsers resolve these in a URL's path, even if they are percent-encoded.
+    if matches!(request.name.as_str(), "." | "..") {
+        return Err(Problem::usage("an operator cannot be named `.` or `..`"));
+    }
     let name = parse_name(scope, &request.name)?;
     let info = node.view(|view| operator_info(view.policy().tenants(), &name, request.role))?;
     let operator = Operator {

@@ -177,8 +177,9 @@ fn errors_before_login_are_recorded_as_refusals_with_their_details() {
     let mut examples = failed[0].1.examples.iter();
     assert!(examples.any(|(_, detail)| detail.contains("Sec-WebSocket-Protocol")));
 
-    let mut text = open(&broker);
-    text.send(true, Opcode::Text, b"x");
+    let mut web_socket = open(&broker);
+    let text_frame = [0x81, 0x81, 0, 0, 0, 0, b'x'];
+    web_socket.stream.write_all(&text_frame).unwrap();
     wait_until(|| refusals.totals().contains(&("handshake", 3)));
 }
 
