@@ -1,6 +1,7 @@
 //! Keeps a replicant's certificate valid by polling its upstream core for renewals. If no core
 //! responds, requests admission again to obtain current core addresses and credentials.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_model::protocol::control::{
@@ -11,7 +12,7 @@ use quorate_transport::{PeerDirectory, Transport};
 
 use crate::identity::Membership;
 use crate::identity_store::IdentityStore;
-use crate::join::Joiner;
+use crate::join::{Joiner, MAX_LOGGED_ERRORS};
 use crate::platform::DiskError;
 use crate::status::Status;
 use crate::upstream::Upstream;
@@ -40,7 +41,8 @@ impl CertificateRenewal<'_> {
     /// Returns only if the identity cannot be saved.
     pub(crate) async fn run(&self) -> Result<(), DiskError> {
         let mut failed_checks = 0;
-        let mut has_logged_refusal = false;
+        // Each core can fail in its own way, and a silent one must not hide the others' reasons.
+        let mut logged_errors = BTreeSet::new();
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let response = self.request_renewal().await;
@@ -49,7 +51,7 @@ impl CertificateRenewal<'_> {
                     tracing::info!("contact with the cores restored");
                 }
                 failed_checks = 0;
-                has_logged_refusal = false;
+                logged_errors.clear();
             } else {
                 failed_checks += 1;
             }
@@ -66,11 +68,11 @@ impl CertificateRenewal<'_> {
                 Some(issued) => self.install_issued(issued)?,
                 None if failed_checks >= MAX_FAILED_CHECKS => {
                     self.readmit(failed_checks).await?;
-                    if !has_logged_refusal
-                        && let Some(error) = self.joiner.last_error()
+                    if let Some(error) = self.joiner.last_error()
                         && !error.is_transient()
+                        && logged_errors.len() < MAX_LOGGED_ERRORS
+                        && logged_errors.insert(error.to_string())
                     {
-                        has_logged_refusal = true;
                         tracing::warn!(%error, "failed to rejoin the cluster; retrying");
                     }
                 }

@@ -23,7 +23,7 @@ use crate::platform::Platform;
 use crate::settings::ReplicantSettings;
 
 /// Maximum number of distinct errors that are logged during one join.
-const MAX_LOGGED_ERRORS: usize = 100;
+pub(crate) const MAX_LOGGED_ERRORS: usize = 100;
 /// Joining a healthy cluster takes less time than this. A slower join logs a warning.
 const SLOW_JOIN_THRESHOLD: Duration = Duration::from_secs(15);
 
