@@ -18,7 +18,8 @@ use super::scope::{Scope, confinement};
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
     pub(super) identity: Identity,
-    /// The key that must still be valid when the change is made. A login has none yet.
+    /// The API key that must still be valid when the change is made. `None` if the request has no
+    /// key, such as a login.
     pub(super) key: Option<ApiKeyId>,
     pub(super) address: Option<IpAddr>,
     /// The replicant that forwarded the request.

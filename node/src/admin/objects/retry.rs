@@ -248,7 +248,7 @@ impl Room {
             spec.kind() == ObjectKind::Source && spec.overflow == Overflow::Refuse
         });
         if is_refusing_source {
-            // A retry cannot make it drop anything.
+            // A source that refuses when full drops nothing, so a retry need not wait for room.
             room.max_bytes = u64::MAX;
             room.free_bytes = u64::MAX;
             return Ok(room);

@@ -33,7 +33,8 @@ enum Isolation {
     Available,
     /// The last of `timed` is isolated.
     Active,
-    /// A timeout also leads here: a client that ignores a bad job would be idle until the next one.
+    /// This connection isolates no more jobs. A timeout spends the isolation too, because a client
+    /// that fails jobs by ignoring them would be idle for a whole timeout.
     Spent,
 }
 
