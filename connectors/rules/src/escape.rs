@@ -11,6 +11,8 @@ use crate::value::Value;
 pub(crate) const STAND_IN: char = '1';
 /// A text body that contains one of these is assumed to separate or enclose its fields with it.
 const SEPARATORS: &[u8] = b" \t,;:|&=<>'\"";
+/// Some servers decode these before they choose a route, so percent-encoding does not disarm them.
+const PATH_SEPARATORS: &[u8] = b"/\\";
 
 /// Where the result of a template goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +43,8 @@ pub(crate) enum Encoding {
     /// Formats such as CSV and line protocol have no escapes in common, so a value with a line
     /// break or one of these bytes is refused.
     Field(Vec<u8>),
-    PathSegment,
+    /// In a URL's path. A value with one of these bytes is refused.
+    Path(&'static [u8]),
     QueryValue,
     WholeHeader,
     HeaderPart,
@@ -59,7 +62,9 @@ impl Escape {
             Self::Line if is_alone => Encoding::WholeLine,
             Self::Body | Self::Line => body_encoding(outline, before, field),
             Self::Url if before.contains('?') => Encoding::QueryValue,
-            Self::Url => Encoding::PathSegment,
+            // Topic filters bound a topic's levels, but know only `/` as their separator.
+            Self::Url if field == Some("topic") => Encoding::Path(b"\\"),
+            Self::Url => Encoding::Path(PATH_SEPARATORS),
             Self::Header if is_alone => Encoding::WholeHeader,
             Self::Header => Encoding::HeaderPart,
             Self::Topic if field == Some("topic") => Encoding::Raw,
@@ -146,7 +151,7 @@ impl Encoding {
             Self::JsonDocument | Self::JsonValue => value.write_json(out),
             Self::JsonString => write_string_contents(plain, out),
             Self::Field(refused) => write_field(plain, refused, out)?,
-            Self::PathSegment => write_path_segment(plain, out)?,
+            Self::Path(refused) => write_path(plain, refused, out)?,
             Self::QueryValue => percent_encode(plain, is_unreserved, out),
             Self::WholeHeader => write_header(plain, out),
             Self::HeaderPart => {
@@ -231,10 +236,9 @@ fn write_header(bytes: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Servers resolve `..` even if it is percent-encoded, and some decode `%2F` before they do.
-/// Servlet containers first strip what follows a `;`. A `/` cannot be refused: all the topics or
-/// client IDs of a fleet may have one.
-fn write_path_segment(bytes: &[u8], out: &mut Vec<u8>) -> EvalResult<()> {
-    let mut parts = bytes.split(|byte| matches!(byte, b'/' | b'\\'));
+/// Servlet containers first strip what follows a `;`.
+fn write_path(bytes: &[u8], refused: &[u8], out: &mut Vec<u8>) -> EvalResult<()> {
+    let mut parts = bytes.split(|byte| PATH_SEPARATORS.contains(byte));
     let is_dot_segment = |part: &[u8]| {
         matches!(part, [b'.'] | [b'.', b'.']) || part.starts_with(b".;") || part.starts_with(b"..;")
     };
@@ -242,6 +246,13 @@ fn write_path_segment(bytes: &[u8], out: &mut Vec<u8>) -> EvalResult<()> {
         return Err(EvalError::new(
             "a value in a path cannot be empty, or have `.` or `..` as a segment",
         ));
+    }
+    if let Some(byte) = bytes.iter().copied().find(|byte| refused.contains(byte)) {
+        return Err(EvalError::new(format!(
+            "the value contains {:?}, which could select another route; use ${{path(...)}} to \
+             allow that",
+            char::from(byte)
+        )));
     }
     percent_encode(bytes, is_unreserved, out);
     Ok(())
@@ -295,7 +306,7 @@ mod tests {
             (Line, "${v}", "[1,\n2]", "[1,2]"),
             (Line, "${raw(v)}", "a\nb", "a\nb"),
             (Url, "/${topic}", "a/?#é", "/a%2F%3F%23%C3%A9"),
-            (Url, "/${v}", "/a/b;c", "/%2Fa%2Fb%3Bc"),
+            (Url, "/${path(v)}", "/a/b;c", "/%2Fa%2Fb%3Bc"),
             (Url, "/?q=${v}", "../&", "/?q=..%2F%26"),
             (Header, "${v}", "a\r\nb: c", "a%0D%0Ab: c"),
             (Header, "${v}", "  a b ", "%20%20a b%20"),
@@ -334,6 +345,28 @@ mod tests {
             (Escape::Url, "/a/${v}", ""),
         ] {
             assert_eq!(render(escape, text, value), None, "{text} {value:?}");
+        }
+    }
+
+    #[test]
+    fn value_in_a_path_has_no_separator_unless_the_template_allows_it() {
+        for (text, value, expected) in [
+            ("/d/${v}", "a/reset", None),
+            ("/d/${v}", "a\\reset", None),
+            ("/d/${v}", "a%2Freset", Some("/d/a%252Freset")),
+            ("/d/${topic}", "a/b", Some("/d/a%2Fb")),
+            ("/d/${topic}", "a/b\\reset", None),
+            ("/d/${path(v)}", "a/b\\c", Some("/d/a%2Fb%5Cc")),
+            ("/d/${path(v)}", "a/../b", None),
+        ] {
+            let rendered = render(Escape::Url, text, value);
+            assert_eq!(rendered.as_deref(), expected, "{text} {value}");
+        }
+        for (escape, text) in [
+            (Escape::Url, "/?q=${path(v)}"),
+            (Escape::Body, "${path(v)}"),
+        ] {
+            assert!(Template::parse(text, &["v"], escape).is_err(), "{text}");
         }
     }
 

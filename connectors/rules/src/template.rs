@@ -18,6 +18,7 @@ use crate::value::Value;
 const FREE_REPEATED_BYTES: usize = 1_024;
 
 /// Text in which `${a.b}` stands for an escaped value, and `${raw(a.b)}` for the value as it is.
+/// In a URL's path, `${path(a.b)}` stands for an escaped value that may contain slashes.
 #[derive(Clone, Debug)]
 pub struct Template {
     placeholders: Vec<Placeholder>,
@@ -89,7 +90,7 @@ impl Template {
         let mut placeholders = Vec::new();
         let mut literal = String::new();
         let mut outline = String::new();
-        // The index of each placeholder that is not raw, and its offset in the outline.
+        // The index of each placeholder whose place decides its encoding, and its offset there.
         let mut escaped = Vec::new();
         let mut rest = text;
         while let Some((before, after)) = rest.split_once("${") {
@@ -108,18 +109,28 @@ impl Template {
                 continue;
             }
             outline.push_str(&literal);
-            let raw = raw_argument(inside);
-            if raw.is_none() {
+            let mut encoding = Encoding::Raw;
+            let mut reference = inside;
+            if let Some(argument) = argument_of("raw(", inside) {
+                reference = argument;
+            } else if let Some(argument) = argument_of("path(", inside) {
+                if escape != Escape::Url || outline.contains('?') {
+                    let message = "`path(...)` is allowed only in the path of a URL";
+                    return Err(SyntaxError::at(text, offset, message));
+                }
+                reference = argument;
+                encoding = Encoding::Path(&[]);
+            } else {
                 escaped.push((placeholders.len(), outline.len()));
             }
             outline.push(STAND_IN);
-            let path = parse_path(raw.unwrap_or(inside).trim(), fields)
+            let path = parse_path(reference.trim(), fields)
                 .map_err(|message| SyntaxError::at(text, offset, message))?;
             placeholders.push(Placeholder {
                 prefix: mem::take(&mut literal),
                 name: quote(inside),
                 path,
-                encoding: Encoding::Raw,
+                encoding,
             });
         }
         literal.push_str(rest);
@@ -314,8 +325,8 @@ impl<'v> Renderer<'v> {
     }
 }
 
-fn raw_argument(inside: &str) -> Option<&str> {
-    inside.trim().strip_prefix("raw(")?.strip_suffix(')')
+fn argument_of<'t>(opening: &str, inside: &'t str) -> Option<&'t str> {
+    inside.trim().strip_prefix(opening)?.strip_suffix(')')
 }
 
 fn parse_path(text: &str, fields: &[&str]) -> Result<Vec<Segment>, String> {

@@ -333,7 +333,7 @@ def test_purge_under_a_max_rate_stops_messages_that_were_read(rig, webhook):
 
 
 def test_templates_escape_values(rig, webhook):
-    url = webhook.url + "/d/${payload}?q=${payload}"
+    url = webhook.url + "/d/${path(payload)}?q=${payload}"
     rig.assert_refused("batch_size", url, batch_size=2)
     sink = rig.sink(url, header="X-Value: ${payload}", body='{"v": "${payload}"}')
     rig.deliver(sink, "..", '/&"\n')
