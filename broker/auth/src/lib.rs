@@ -9,7 +9,7 @@
 //!             |-----> queue --> HTTP backend --> verdict, or on to the rest of the chain
 //!             |-----> queue --> PostgreSQL --> a hash to check, or on to the rest of the chain
 //!             `-----> queue --> password hash or JWT signature --> verdict
-//!                                 `-- unknown key --> queue --> JWKS fetch --> checked again
+//!                                 `-- no key fits --> queue --> JWKS fetch --> checked again
 //! ```
 //!
 //! | Module | Responsibility |

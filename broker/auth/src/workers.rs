@@ -19,14 +19,14 @@ use tokio::time::{sleep, sleep_until};
 use crate::backend::{Answer, Backend, BackendKind, Failure, RowsDigest};
 use crate::chain::{Check, Plan};
 use crate::error::Refusal;
-use crate::jwt::{Jwt, Signers, TokenError, Verified};
+use crate::jwt::{Jwt, Signers, TokenError, Verified, WRONG_SIGNATURE_REASON};
 use crate::login::{Login, Rights, Verdict, Voucher};
 use crate::password;
 use crate::queue::Queue;
 use crate::recheck::{Admitted, Rechecks, Watch, Watched};
 use crate::scheduler::{ActiveJob, Eligible, Entry, Outcome, SourceNetwork};
 
-/// The pause after each fetch of the key set, however many tokens name unknown keys.
+/// The pause after each fetch of the key set, however many tokens no key verifies.
 const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(2);
 const FETCH_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after a recheck that has failed, and while none is due.
@@ -102,6 +102,13 @@ struct Job {
     /// That of the ticket, and gone with it.
     admission: Weak<Admission>,
     reply: Reply,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum CheckResult {
+    Done(Verdict),
+    /// The job must wait for a newer key set. Its source is charged with the outcome meanwhile.
+    AwaitsKeys(Outcome),
 }
 
 /// Each backend has its own queue, so that an outage of one does not delay logins with the other.
@@ -343,11 +350,12 @@ impl Workers {
                 continue;
             }
             let started = Instant::now();
-            let verdict = self.check(&job);
-            let outcome = match &verdict {
-                Some(Ok(_)) => Outcome::Success,
-                Some(Err(refusal)) if refusal.is_clients_fault() => Outcome::Failure,
-                Some(Err(_)) | None => Outcome::Undecided,
+            let result = self.check(&job);
+            let outcome = match &result {
+                CheckResult::Done(Ok(_)) => Outcome::Success,
+                CheckResult::Done(Err(refusal)) if refusal.is_clients_fault() => Outcome::Failure,
+                CheckResult::Done(Err(_)) => Outcome::Undecided,
+                CheckResult::AwaitsKeys(outcome) => *outcome,
             };
             self.for_pool.finish(active, outcome, started.elapsed());
             if let Some((kind, lookup)) = job.lookup {
@@ -356,7 +364,7 @@ impl Workers {
                     .finish(lookup, outcome, Duration::ZERO);
             }
             batch_time += started.elapsed();
-            let Some(verdict) = verdict else {
+            let CheckResult::Done(verdict) = result else {
                 enqueue(&self.for_keys, job);
                 continue;
             };
@@ -371,8 +379,7 @@ impl Workers {
         }
     }
 
-    /// Returns `None` if the job must wait for a newer key set.
-    fn check(&self, job: &Job) -> Option<Verdict> {
+    fn check(&self, job: &Job) -> CheckResult {
         let password = job.login.password.as_deref().unwrap_or_default();
         let principal = match (&job.check, self.jwt()) {
             (Check::Password(name, hashes), _) => match password::find_match(hashes, password) {
@@ -383,7 +390,7 @@ impl Workers {
                 None => Err(Refusal::WrongCredentials),
             },
             (Check::Fetched(hash, verdict), _) if password::verify(hash, password) => {
-                return Some(verdict.clone());
+                return CheckResult::Done(verdict.clone());
             }
             (Check::Decoy(hashes), _) => {
                 for hash in hashes {
@@ -401,11 +408,20 @@ impl Workers {
                     Ok(verified.principal)
                 }
                 Err(TokenError::Invalid(reason)) => Err(Refusal::InvalidToken(reason)),
-                Err(TokenError::UnknownKey) => Err(job.if_key_unknown?),
+                Err(TokenError::UnknownKey) => match job.if_key_unknown {
+                    Some(refusal) => Err(refusal),
+                    None => return CheckResult::AwaitsKeys(Outcome::Undecided),
+                },
+                // Forgery is likelier than a replaced key. The source therefore becomes suspect
+                // before the fetch, and a failed fetch does not excuse the token.
+                Err(TokenError::KeyMismatch) => match job.if_key_unknown {
+                    Some(_) => Err(Refusal::InvalidToken(WRONG_SIGNATURE_REASON)),
+                    None => return CheckResult::AwaitsKeys(Outcome::Failure),
+                },
             },
             _ => Err(Refusal::WrongCredentials),
         };
-        Some(principal.map(|principal| Some(Box::new(principal))))
+        CheckResult::Done(principal.map(|principal| Some(Box::new(principal))))
     }
 
     // Requests to the backends and for the key set, which run on the network thread.
@@ -740,11 +756,16 @@ fn enqueue(queue: &Queue<Box<Job>>, job: Box<Job>) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::net::SocketAddr;
     use std::sync::mpsc::{SyncSender, sync_channel};
 
+    use data_encoding::BASE64URL_NOPAD;
+    use quorate_conf::JwtConfig;
     use quorate_model::access::{PasswordHash, UserName};
     use quorate_test_support::wait::WAIT_TIMEOUT;
+    use ring::signature::{Ed25519KeyPair, KeyPair};
+    use serde_json::json;
 
     use super::*;
 
@@ -786,6 +807,55 @@ mod tests {
             blocked.recv_timeout(WAIT_TIMEOUT).unwrap();
             release
         }
+    }
+
+    #[test]
+    fn wrong_signature_counts_as_a_failure_and_waits_for_one_fetch() {
+        let encode = |bytes: &[u8]| BASE64URL_NOPAD.encode(bytes);
+        let old_key = Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap();
+        let new_key = Ed25519KeyPair::from_seed_unchecked(&[2; 32]).unwrap();
+        let config = JwtConfig {
+            jwks_url: Some("http://issuer/jwks".to_owned()),
+            ..JwtConfig::default()
+        };
+        let jwt = Arc::new(Jwt::new(&config).unwrap().unwrap());
+        let store = |key: &Ed25519KeyPair| {
+            let x = encode(key.public_key().as_ref());
+            let set = json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": "1", "x": x}]});
+            jwt.store_key_set(set.to_string().as_bytes()).unwrap();
+        };
+        let workers = Workers::new(Box::new(|| {}));
+        // `set_jwt` would start the thread that fetches.
+        *workers.jwt.lock() = Some(Arc::clone(&jwt));
+
+        let header = encode(br#"{"alg":"EdDSA","kid":"1"}"#);
+        let claims = encode(br#"{"sub":"alice","exp":4000000000}"#);
+        let signed = format!("{header}.{claims}");
+        let signature = encode(new_key.sign(signed.as_bytes()).as_ref());
+        let token = format!("{signed}.{signature}");
+        let mut job = Job {
+            login: Login::sample(None, Some(token.as_str())),
+            backends: VecDeque::new(),
+            check: Check::Token,
+            lookup: None,
+            rows: None,
+            if_key_unknown: None,
+            admission: Weak::new(),
+            reply: Box::new(|_: Verdict| {}),
+        };
+        store(&old_key);
+        assert_eq!(
+            workers.check(&job),
+            CheckResult::AwaitsKeys(Outcome::Failure)
+        );
+
+        let refused = CheckResult::Done(Err(Refusal::InvalidToken(WRONG_SIGNATURE_REASON)));
+        for after_fetch in [Refusal::Unavailable, Refusal::InvalidToken("unknown key")] {
+            job.if_key_unknown = Some(after_fetch);
+            assert_eq!(workers.check(&job), refused);
+        }
+        store(&new_key);
+        assert_matches!(workers.check(&job), CheckResult::Done(Ok(Some(_))));
     }
 
     #[test]

@@ -34,7 +34,8 @@ use crate::template::Template;
 
 /// How far the issuer's clock may be ahead. `exp` gets no leeway.
 const LEEWAY_MS: u64 = 10_000;
-const WRONG_SIGNATURE: TokenError = TokenError::Invalid("wrong signature or algorithm");
+pub(crate) const WRONG_SIGNATURE_REASON: &str = "wrong signature or algorithm";
+const WRONG_SIGNATURE: TokenError = TokenError::Invalid(WRONG_SIGNATURE_REASON);
 const NO_USABLE_KEY: &str = "the key set has no signing key of RSA (2048 to 8192 bits), P-256, \
     P-384 or Ed25519, so it admits no client";
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,6 +83,9 @@ pub(crate) struct Verified {
 pub(crate) enum TokenError {
     /// A newer key set might verify the token.
     UnknownKey,
+    /// The key that the token names has not signed it. The token is forged, or the issuer has
+    /// replaced the key and kept its ID.
+    KeyMismatch,
     Invalid(&'static str),
 }
 
@@ -146,10 +150,12 @@ impl<'a> Token<'a> {
         }
         // The names of all public-key algorithms start with one of these letters.
         let needs_public_key = algorithm.starts_with(['R', 'P', 'E']);
-        if needs_public_key && !is_key_known {
-            Err(TokenError::UnknownKey)
-        } else {
+        if !needs_public_key {
             Err(WRONG_SIGNATURE)
+        } else if is_key_known {
+            Err(TokenError::KeyMismatch)
+        } else {
+            Err(TokenError::UnknownKey)
         }
     }
 }
@@ -286,7 +292,7 @@ impl Jwt {
         self.store_key_set(response.body())
     }
 
-    fn store_key_set(&self, json: &[u8]) -> Result<(), String> {
+    pub(crate) fn store_key_set(&self, json: &[u8]) -> Result<(), String> {
         let keys = parse_key_set(json).ok_or("the response is not a key set")?;
         let mut fetched = self.fetched_keys.lock();
         *fetched = Arc::new(fetched.followed_by(keys, Instant::now(), self.grace()));

@@ -182,10 +182,12 @@ fn key_set_restricts_its_keys() {
     assert!(verify(&jwt, PS512).is_err());
     let forged = |header: Value| verify(&jwt, &hs256(SECRET, &header, &json!({"sub": "alice"})));
     assert_eq!(forged(json!({"alg": "HS256"})), Err(WRONG_SIGNATURE));
-    // Only an unknown key ID gives `UnknownKey`, the error that a newer key set might resolve.
+    let symmetric = json!({"alg": "HS256", "kid": "1"});
+    assert_eq!(forged(symmetric), Err(WRONG_SIGNATURE));
+    // A newer key set might resolve only these errors.
     let known = json!({"alg": "RS256", "kid": "1"});
     let unknown = json!({"alg": "RS256", "kid": "2"});
-    assert_eq!(forged(known), Err(WRONG_SIGNATURE));
+    assert_eq!(forged(known), Err(TokenError::KeyMismatch));
     assert_eq!(forged(unknown), Err(TokenError::UnknownKey));
 }
 

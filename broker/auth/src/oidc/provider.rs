@@ -17,7 +17,7 @@ use super::claims::{self, Expected, Verified};
 use super::error::{OidcError, excerpt};
 use super::metadata::{Metadata, MetadataCache, REQUEST_TIMEOUT};
 use super::ticket::Ticket;
-use crate::jwt::{Token, TokenError};
+use crate::jwt::{Token, TokenError, WRONG_SIGNATURE_REASON};
 
 /// Further exchanges wait for up to `REQUEST_TIMEOUT`.
 const MAX_CONCURRENT_EXCHANGES: usize = 8;
@@ -97,13 +97,17 @@ impl Provider {
         let text = id_token(&response.map_err(OidcError::Unavailable)?)?;
         let token = Token::parse(&text).ok_or(OidcError::InvalidToken("not a signed JWT"))?;
         let mut claims = token.verify(&metadata.keys);
-        if claims == Err(TokenError::UnknownKey) {
+        if matches!(
+            claims,
+            Err(TokenError::UnknownKey | TokenError::KeyMismatch)
+        ) {
             // The token comes from the provider itself, so no stranger can cause this fetch.
             let metadata = self.metadata.get(Some(&metadata)).await?;
             claims = token.verify(&metadata.keys);
         }
         let claims = claims.map_err(|error| match error {
             TokenError::UnknownKey => OidcError::InvalidToken("signed with an unknown key"),
+            TokenError::KeyMismatch => OidcError::InvalidToken(WRONG_SIGNATURE_REASON),
             TokenError::Invalid(reason) => OidcError::InvalidToken(reason),
         })?;
         let expected = Expected {

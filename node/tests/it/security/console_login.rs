@@ -270,6 +270,10 @@ fn metadata_is_cached_until_the_provider_rotates_its_key() {
     fixture.provider.script().key = SigningKey::generate("second");
     key_of(&fixture.log_in(fixture.core(), &json!({})));
     assert_eq!(fixture.provider.requests(KEYS), 2);
+    // Another key with the same ID.
+    fixture.provider.script().key = SigningKey::generate("second");
+    key_of(&fixture.log_in(fixture.core(), &json!({})));
+    assert_eq!(fixture.provider.requests(KEYS), 3);
 }
 
 #[test]

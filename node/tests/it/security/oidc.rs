@@ -198,7 +198,7 @@ fn client_is_disconnected_when_its_token_expires() {
     alice.expect_nothing_pending();
 }
 
-/// With the default refresh interval, only an unknown key ID can make the node fetch keys in time.
+/// With the default refresh interval, only a token of the new key can make the node fetch keys in time.
 #[test]
 #[ignore = "needs Node.js, and oidc-provider in OIDC_MODULES"]
 fn rotated_key_replaces_the_withdrawn_one() {
