@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use http::StatusCode;
 use quorate_model::ids::TenantId;
 use thiserror::Error;
 
@@ -13,6 +14,10 @@ pub enum Refusal {
     MissingCredentials,
     #[error("unknown user or wrong password")]
     WrongCredentials,
+    #[error("the HTTP backend responded with {0} to a client without credentials")]
+    MissingCredentialsAfter(StatusCode),
+    #[error("unknown user or wrong password; the HTTP backend responded with {0}")]
+    WrongCredentialsAfter(StatusCode),
     #[error("invalid token: {0}")]
     InvalidToken(&'static str),
     #[error("the node cannot take more logins at the moment")]
@@ -46,6 +51,16 @@ pub enum Refusal {
 }
 
 impl Refusal {
+    /// Adds the status with which the HTTP backend has passed the login on. A wrong URL or API key
+    /// would otherwise look like wrong credentials.
+    pub(crate) const fn after_status(self, status: StatusCode) -> Self {
+        match self {
+            Self::MissingCredentials => Self::MissingCredentialsAfter(status),
+            Self::WrongCredentials => Self::WrongCredentialsAfter(status),
+            other => other,
+        }
+    }
+
     /// False if the credentials could not be checked, and so may be valid.
     pub const fn is_clients_fault(self) -> bool {
         !matches!(

@@ -540,8 +540,12 @@ impl Workers {
         let outcome = match &answer {
             Ok(Answer::Allow(_)) => Outcome::Success,
             Ok(Answer::Deny | Answer::Refuse(_)) | Err(Failure::SlowQuery(_)) => Outcome::Failure,
-            Ok(Answer::Pass) if job.is_denied_if_passed_on() => Outcome::Failure,
-            Ok(Answer::Pass | Answer::Verify(..)) | Err(_) => Outcome::Undecided,
+            Ok(Answer::Pass | Answer::PassWithStatus(_)) if job.is_denied_if_passed_on() => {
+                Outcome::Failure
+            }
+            Ok(Answer::Pass | Answer::PassWithStatus(_) | Answer::Verify(..)) | Err(_) => {
+                Outcome::Undecided
+            }
         };
         slot.queue.finish(active, outcome, started.elapsed());
         match answer {
@@ -561,17 +565,26 @@ impl Workers {
             }
             Ok(Answer::Deny) => (job.reply)(Err(job.login.denial())),
             Ok(Answer::Refuse(refusal)) => (job.reply)(Err(refusal)),
-            Ok(Answer::Pass) => {
-                if job.is_denied_if_passed_on()
-                    && let Some(hash) = backend.decoy()
-                {
-                    job.check = Check::Decoy(vec![hash]);
-                }
-                job.backends.pop_front();
-                self.start_next_step(job);
+            Ok(Answer::Pass) => self.pass_on(&backend, job),
+            Ok(Answer::PassWithStatus(status)) => {
+                let reply = job.reply;
+                job.reply = Box::new(move |verdict: Verdict| {
+                    reply(verdict.map_err(|refusal| refusal.after_status(status)));
+                });
+                self.pass_on(&backend, job);
             }
             Err(failure) => self.on_backend_failure(kind, job, failure),
         }
+    }
+
+    fn pass_on(self: &Arc<Self>, backend: &Backend, mut job: Box<Job>) {
+        if job.is_denied_if_passed_on()
+            && let Some(hash) = backend.decoy()
+        {
+            job.check = Check::Decoy(vec![hash]);
+        }
+        job.backends.pop_front();
+        self.start_next_step(job);
     }
 
     fn on_backend_failure(&self, kind: BackendKind, job: Box<Job>, failure: Failure) {

@@ -660,6 +660,35 @@ fn backend_decides_for_users_that_are_not_stored() {
 }
 
 #[test]
+fn refusal_reports_the_status_with_which_the_backend_passed_the_login_on() {
+    let server = Server::start(|_| Some((404, String::new())));
+    let broker = TestBroker::in_default_tenant(|config| {
+        config.auth_http.url = Some(server.url.clone());
+        config.auth_http.timeout = LONG_TIMEOUT;
+    });
+    let assert_reported = |id: &str| {
+        let refusals = &broker.broker().metrics().refusals;
+        let logins = refusals.refused_logins(&ClientId::new(id).unwrap());
+        let (_, incident) = &logins[0];
+        let (_, detail) = &incident.examples[0];
+        assert!(detail.contains("responded with 404 Not Found"), "{detail}");
+    };
+    broker.expect_refusal(
+        &guest("guest", "password"),
+        ReasonCode::BadUserNameOrPassword,
+    );
+    assert_reported("guest");
+
+    let without_credentials = Connect {
+        user_name: None,
+        password: None,
+        ..guest("anonymous", "")
+    };
+    broker.expect_refusal(&without_credentials, ReasonCode::NotAuthorized);
+    assert_reported("anonymous");
+}
+
+#[test]
 fn hanging_backend_does_not_block_other_clients() {
     let backend = ManualBackend::start();
     let broker = TestBroker::with_config(|config| {

@@ -217,7 +217,7 @@ fn interpret(
         status @ (StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS) => {
             return Err(format!("overloaded, with status {status}"));
         }
-        status if status.is_client_error() => return Ok(Answer::Pass),
+        status if status.is_client_error() => return Ok(Answer::PassWithStatus(status)),
         status => return Err(format!("unexpected status {status}")),
     };
     let grant = parse_grant(&fields)?;
@@ -430,7 +430,11 @@ mod tests {
             ),
             (200, r#"{"result":"ignore"}"#, Some(Answer::Pass)),
             (200, "{}", Some(Answer::Pass)),
-            (403, r#"{"result":"allow"}"#, Some(Answer::Pass)),
+            (
+                403,
+                r#"{"result":"allow"}"#,
+                Some(Answer::PassWithStatus(StatusCode::FORBIDDEN)),
+            ),
             (500, r#"{"result":"allow"}"#, None),
             (408, "", None),
             (429, "", None),

@@ -3,6 +3,7 @@
 mod http;
 mod postgres;
 
+use ::http::StatusCode;
 use quorate_model::access::{PasswordHash, Principal};
 
 pub(crate) use self::http::HttpBackend;
@@ -30,6 +31,8 @@ pub(crate) enum Answer {
     /// The backend allows the client, but in a tenant that it cannot enter.
     Refuse(Refusal),
     Pass,
+    /// As `Pass`, by a 4xx status of the HTTP backend.
+    PassWithStatus(StatusCode),
 }
 
 /// Why a backend has not answered. The text is for the log.

@@ -789,7 +789,9 @@ fn report_refusal(shared: &Shared, refusal: Refusal) -> ReasonCode {
         failures.fetch_add(1, Ordering::Relaxed);
     }
     match refusal {
-        Refusal::WrongCredentials | Refusal::InvalidToken(_) => ReasonCode::BadUserNameOrPassword,
+        Refusal::WrongCredentials
+        | Refusal::WrongCredentialsAfter(_)
+        | Refusal::InvalidToken(_) => ReasonCode::BadUserNameOrPassword,
         Refusal::Busy => ReasonCode::ServerBusy,
         Refusal::Unavailable | Refusal::DatabaseUnavailable | Refusal::InvalidRow(_) => {
             ReasonCode::ServerUnavailable
@@ -797,6 +799,7 @@ fn report_refusal(shared: &Shared, refusal: Refusal) -> ReasonCode {
         Refusal::UnknownMethod => ReasonCode::BadAuthenticationMethod,
         Refusal::ClientIdNotAllowed => ReasonCode::ClientIdentifierNotValid,
         Refusal::MissingCredentials
+        | Refusal::MissingCredentialsAfter(_)
         | Refusal::Malformed(_)
         | Refusal::Unsupported(_)
         | Refusal::UnknownTenant
