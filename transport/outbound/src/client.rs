@@ -25,6 +25,13 @@ use crate::tls::TlsOptions;
 
 /// A connection that was idle for longer is not reused, because a firewall may have forgotten it.
 const MAX_IDLE: Duration = Duration::from_secs(30);
+/// A server that has not refused the client's certificate by then is taken to accept it.
+const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_ERROR_PAGE_BYTES: usize = 4_096;
+const NGINX_CERTIFICATE_ERRORS: [&str; 2] = [
+    "400 No required SSL certificate was sent",
+    "400 The SSL certificate error",
+];
 
 pub type HttpFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, HttpError>> + Send + 'a>>;
 
@@ -50,13 +57,13 @@ struct Connection {
     sender: SendRequest<Full<Bytes>>,
     /// Shared with the socket, which the driver owns.
     awaits_response: Arc<AtomicBool>,
-    _driver: AbortOnDropHandle<hyper::Result<()>>,
+    driver: AbortOnDropHandle<hyper::Result<()>>,
 }
 
 /// The body of a response. Reading it to the end frees its connection for another request.
 pub struct Body {
     incoming: Incoming,
-    /// `None` after the end.
+    /// `None` after the end, or if the connection is not to be reused.
     connection: Option<Connection>,
     pool: Arc<Pool>,
 }
@@ -108,18 +115,25 @@ impl HttpClient {
         })
     }
 
-    /// Like [`Self::connect`], but a proxy that forwards requests must also reach the server. Only
-    /// a request makes it try, so this sends `OPTIONS /` through such a proxy.
+    /// Opens a connection. A forwarding proxy must also reach the server, and a server that asks for
+    /// a client certificate must accept it. Only a request shows either, so these get `OPTIONS /`.
     pub fn test_route(&self) -> HttpFuture<'_, ()> {
-        let connector = &self.pool.connector;
-        if !connector.is_forwarded() {
-            return self.connect();
-        }
         Box::pin(async move {
+            let connector = &self.pool.connector;
             let mut request = Request::new(Bytes::new());
             *request.method_mut() = Method::OPTIONS;
             connector.address(&mut request)?;
             let mut connection = self.open().await?;
+            if connector.was_asked_for_certificate() {
+                let refusal = self.certificate_refusal(connection, request);
+                return match timeout(CERTIFICATE_TIMEOUT, refusal).await {
+                    Ok(Some(error)) => Err(error),
+                    Ok(None) | Err(_) => Ok(()),
+                };
+            }
+            if !connector.is_forwarded() {
+                return Ok(());
+            }
             let response = connection.sender.send_request(request.map(Full::new)).await;
             let response = response.map_err(|error| self.pool.exchange_error(&error))?;
             let status = response.status();
@@ -129,6 +143,36 @@ impl HttpClient {
                 return Err(self.proxy_error(status));
             }
             Ok(())
+        })
+    }
+
+    /// Ignores other failures, because the server need not support `request`.
+    async fn certificate_refusal(
+        &self,
+        mut connection: Connection,
+        request: Request<Bytes>,
+    ) -> Option<HttpError> {
+        let result = connection.sender.send_request(request.map(Full::new)).await;
+        let response = match result {
+            Ok(response) => response,
+            Err(error) if is_tls_alert(&error) => return Some(self.pool.exchange_error(&error)),
+            Err(_) => {
+                // An alert that precedes the request is reported only to the driver.
+                let error = connection.driver.await.ok()?.err()?;
+                return is_tls_alert(&error).then(|| self.pool.exchange_error(&error));
+            }
+        };
+        let status = response.status();
+        let body = Body {
+            incoming: response.into_body(),
+            connection: None,
+            pool: Arc::clone(&self.pool),
+        };
+        let page = body.read_all(MAX_ERROR_PAGE_BYTES).await.ok()?;
+        let title = certificate_error(status, &page)?;
+        Some(HttpError::Blocked {
+            server: self.to_string(),
+            reason: format!("the client certificate is missing or refused: HTTP {title}"),
         })
     }
 
@@ -211,6 +255,16 @@ impl HttpClient {
     }
 }
 
+/// The title of the page with which nginx refuses a client's certificate, instead of a TLS alert.
+pub fn certificate_error(status: StatusCode, body: &[u8]) -> Option<&'static str> {
+    if status != StatusCode::BAD_REQUEST {
+        return None;
+    }
+    let page = str::from_utf8(body).ok()?;
+    let mut titles = NGINX_CERTIFICATE_ERRORS.into_iter();
+    titles.find(|title| page.contains(*title))
+}
+
 impl fmt::Display for HttpClient {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}", self.pool.connector)
@@ -226,7 +280,7 @@ impl Pool {
         Ok(Connection {
             sender,
             awaits_response,
-            _driver: AbortOnDropHandle::new(tokio::spawn(driver)),
+            driver: AbortOnDropHandle::new(tokio::spawn(driver)),
         })
     }
 

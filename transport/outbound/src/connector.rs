@@ -28,7 +28,7 @@ use crate::error::{HttpError, flatten};
 use crate::proxy::{InvalidProxy, Proxies, bare_host};
 use crate::reach::Reach;
 use crate::socket::Socket;
-use crate::tls::{TlsOptions, explain_handshake_error};
+use crate::tls::{CertificateRequests, TlsOptions, explain_handshake_error};
 
 /// For connecting through a proxy, including TLS. Shorter than a sink's connection test and its
 /// default timeout, whose errors would not name the proxy.
@@ -44,7 +44,13 @@ pub(crate) struct Connector {
     host: HeaderValue,
     route: Route,
     /// Set if and only if the scheme is `https`.
-    tls: Option<(TlsConnector, ServerName<'static>)>,
+    tls: Option<Tls>,
+}
+
+struct Tls {
+    connector: TlsConnector,
+    name: ServerName<'static>,
+    certificate_requests: Arc<CertificateRequests>,
 }
 
 enum Route {
@@ -74,7 +80,13 @@ impl Connector {
             Some("https") => {
                 let name = ServerName::try_from(bare_host(url).to_owned());
                 let name = name.map_err(|_| HttpError::InvalidUrl)?;
-                Some((TlsConnector::from(Arc::new(tls.client_config()?)), name))
+                let mut config = tls.client_config()?;
+                let certificate_requests = CertificateRequests::observe(&mut config);
+                Some(Tls {
+                    connector: TlsConnector::from(Arc::new(config)),
+                    name,
+                    certificate_requests,
+                })
             }
             _ => return Err(HttpError::InvalidUrl),
         };
@@ -113,6 +125,11 @@ impl Connector {
         matches!(self.route, Route::Forwarded(_))
     }
 
+    pub(crate) fn was_asked_for_certificate(&self) -> bool {
+        let tls = self.tls.as_ref();
+        tls.is_some_and(|tls| tls.certificate_requests.is_seen())
+    }
+
     /// See [`Socket`] for `awaits_response`.
     pub(crate) async fn open(
         &self,
@@ -139,10 +156,10 @@ impl Connector {
                     server: self.to_string(),
                     source,
                 })?;
-        let Some((tls, name)) = &self.tls else {
+        let Some(tls) = &self.tls else {
             return Ok(stream);
         };
-        match tls.connect(name.clone(), stream).await {
+        match tls.connector.connect(tls.name.clone(), stream).await {
             Ok(stream) => Ok(Box::new(stream)),
             Err(error) => Err(HttpError::Handshake {
                 server: self.to_string(),

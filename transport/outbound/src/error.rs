@@ -17,7 +17,8 @@ pub enum HttpError {
     #[error("TLS handshake with {server} failed: {source}")]
     Handshake { server: String, source: io::Error },
     /// A proxy has responded in the server's place, or the server has sent a TLS alert, as it does
-    /// after a TLS 1.3 handshake if it refuses the client's certificate.
+    /// after a TLS 1.3 handshake if it refuses the client's certificate. A test of the route also
+    /// reports nginx's error page for that.
     #[error("request to {server} failed: {reason}")]
     Blocked { server: String, reason: String },
     /// The server may have acted on the request.

@@ -243,6 +243,46 @@ async fn route_fails_its_test_if_a_forwarding_proxy_cannot_reach_the_server() {
 }
 
 #[tokio::test]
+async fn route_fails_its_test_if_the_server_requires_a_missing_certificate() {
+    let peer = Peer::bind().await;
+    let certificate = Certificate::generate();
+    let mut tls = certificate.options();
+    tls.identity = None;
+    let client = peer.proxied_client("https://server.test", &tls);
+    let script = async {
+        let mut stream = peer.accept().await;
+        answer(&mut stream, TUNNEL_OPEN).await;
+        assert!(certificate.acceptor().accept(&mut stream).await.is_err());
+        stream
+    };
+    let (result, _stream) = tokio::join!(client.test_route(), script);
+    assert_matches!(result, Err(HttpError::Blocked { .. }));
+}
+
+#[tokio::test]
+async fn route_fails_its_test_if_nginx_refuses_the_certificate() {
+    let peer = Peer::bind().await;
+    let certificate = Certificate::generate();
+    for (page, passes) in [
+        ("<title>400 The SSL certificate error</title>", false),
+        ("<title>400 Bad Request</title>", true),
+    ] {
+        let client = peer.proxied_client("https://server.test", &certificate.options());
+        let length = page.len();
+        let response = format!("HTTP/1.1 400 Bad\r\ncontent-length: {length}\r\n\r\n{page}");
+        let script = async {
+            let mut stream = peer.accept().await;
+            answer(&mut stream, TUNNEL_OPEN).await;
+            let mut stream = certificate.acceptor().accept(stream).await.unwrap();
+            answer(&mut stream, &response).await
+        };
+        let (result, head) = tokio::join!(client.test_route(), script);
+        assert!(head.starts_with("OPTIONS / "), "{head}");
+        assert_eq!(result.is_ok(), passes, "{page}");
+    }
+}
+
+#[tokio::test]
 async fn unusable_proxy_is_not_bypassed() {
     let proxies = Proxies::from_variables(&|_| Some("socks5://proxy:1".to_owned()));
     let url = "http://server.test".parse().unwrap();

@@ -1,11 +1,14 @@
 //! The cryptography of all connections, and the TLS configuration of a client.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::{fmt, io};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::{
+    ResolvesClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name,
+};
 use rustls::crypto::{
     CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
 };
@@ -140,6 +143,40 @@ impl<'a> TlsOptions<'a> {
             reason: format!("cannot use {key} as the key of the certificate: {error}"),
         })?;
         Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified))))
+    }
+}
+
+/// Notes whether a server has asked for a client certificate, which rustls does not report.
+#[derive(Debug)]
+pub(crate) struct CertificateRequests {
+    resolver: Arc<dyn ResolvesClientCert>,
+    is_seen: AtomicBool,
+}
+
+impl CertificateRequests {
+    pub(crate) fn observe(config: &mut ClientConfig) -> Arc<Self> {
+        let requests = Arc::new(Self {
+            resolver: Arc::clone(&config.client_auth_cert_resolver),
+            is_seen: AtomicBool::new(false),
+        });
+        config.client_auth_cert_resolver = Arc::<Self>::clone(&requests);
+        requests
+    }
+
+    /// In any handshake so far, because a resumed one does not ask again.
+    pub(crate) fn is_seen(&self) -> bool {
+        self.is_seen.load(Ordering::Relaxed)
+    }
+}
+
+impl ResolvesClientCert for CertificateRequests {
+    fn resolve(&self, issuers: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.is_seen.store(true, Ordering::Relaxed);
+        self.resolver.resolve(issuers, schemes)
+    }
+
+    fn has_certs(&self) -> bool {
+        self.resolver.has_certs()
     }
 }
 

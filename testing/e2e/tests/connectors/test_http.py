@@ -31,7 +31,7 @@ def accepted(webhook):
     """The payloads of the successful requests."""
     messages = []
     for request in webhook.requests:
-        if request.status == 200:
+        if request.status == 200 and request.method != "OPTIONS":
             body = json.loads(request.body)
             messages += body if isinstance(body, list) else [body]
     return [message["payload"].encode() for message in messages]
