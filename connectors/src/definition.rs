@@ -361,6 +361,8 @@ mod tests {
             ("kafka://a/t?tls_ca=x", "kafkas://"),
             ("kafka://a/t?password=hunter2", "needs a `username`"),
             ("kafka://a/t?sasl=scram-sha-512", "needs a `username`"),
+            ("kafka://a/t?sasl=plain", "needs a `username`"),
+            ("kafka://u@a/t?sasl=plain", "needs a `password`"),
         ] {
             let result = draft(url).and_then(|mut spec| seal(&mut spec, &Options::default()));
             let error = result.unwrap_err().to_string();

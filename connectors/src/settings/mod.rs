@@ -461,6 +461,11 @@ impl Settings {
         self.options.get(option.name).or(option.default)
     }
 
+    /// Whether the option was given, even if with its default value.
+    pub(crate) fn is_set(&self, option: OptionSpec) -> bool {
+        self.options.get(option.name).is_some()
+    }
+
     pub(crate) fn text(&self, option: OptionSpec) -> &str {
         self.get(option).unwrap_or_default()
     }

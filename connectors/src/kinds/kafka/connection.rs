@@ -65,14 +65,10 @@ impl Connection {
         } else if has_sasl {
             connection.copy(settings, USERNAME, "sasl.username")?;
             connection.copy(settings, PASSWORD, "sasl.password")?;
-        } else if settings.context.is_connection_test {
-            // Only validation refuses this, so that a stored connector keeps running.
-            if settings.get(PASSWORD).is_some() {
-                return Err(PASSWORD.invalid("it needs a `username`"));
-            }
-            if mechanism != "PLAIN" {
-                return Err(SASL.invalid("it needs a `username`"));
-            }
+        }
+        // Only validation refuses this, so that a stored connector keeps running.
+        if settings.context.is_connection_test {
+            check_credentials(settings)?;
         }
         Ok(connection)
     }
@@ -108,10 +104,44 @@ impl Connection {
     }
 }
 
+fn check_credentials(settings: &Settings) -> Result<(), InvalidSetting> {
+    match (settings.get(USERNAME), settings.get(PASSWORD)) {
+        (Some(_), None) => Err(USERNAME.invalid("it needs a `password`")),
+        (None, Some(_)) => Err(PASSWORD.invalid("it needs a `username`")),
+        (None, None) if settings.is_set(SASL) => Err(SASL.invalid(
+            "it needs a `username` and a `password`; remove it to connect without a login",
+        )),
+        _ => Ok(()),
+    }
+}
+
 pub(super) fn bootstrap_servers(settings: &Settings) -> String {
     let mut servers = Vec::new();
     for (host, port) in settings.url.addresses(9092) {
         servers.push(format!("{host}:{port}"));
     }
     servers.join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::object::{ConnectorSpec, Options};
+
+    use super::*;
+    use crate::settings::Context;
+
+    #[test]
+    fn mechanism_without_credentials_is_refused_unless_it_is_stored() {
+        let mut spec = ConnectorSpec {
+            url: String::from("kafka://a/t"),
+            ..ConnectorSpec::default()
+        };
+        spec.options.set(SASL.name, "plain");
+        for is_stored in [false, true] {
+            let mut context = Context::offline();
+            context.is_connection_test = !is_stored;
+            let settings = Settings::new(&spec, &Options::default(), &[], context).unwrap();
+            assert_eq!(Connection::new(&settings).is_ok(), is_stored);
+        }
+    }
 }
