@@ -59,6 +59,7 @@ pub fn test_rule(
     let rule = parse_rule(sql).map_err(InvalidSetting::new)?;
     let ids = latest_ids(&rule, sample.tenant, registry)?;
     let schemas = compile(&rule, &ids, registry)?;
+    rule.check_fields(&schemas).map_err(InvalidSetting::new)?;
     let event = sample_event(sample);
     let mut sample = sample;
     if let Some((topic, payload)) = &event {

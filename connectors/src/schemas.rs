@@ -37,7 +37,7 @@ pub fn is_needed_by(sql: &str) -> bool {
 }
 
 /// Gives a sink of `tenant` the latest version of each schema that its rule names. Fails if one of
-/// those is missing, or lacks a type.
+/// those is missing, or lacks a type or a field.
 pub fn pin(
     draft: &mut ObjectSpec,
     tenant: TenantId,
@@ -46,7 +46,8 @@ pub fn pin(
     let mut ids = Vec::new();
     if let Some(rule) = rule_of(draft) {
         ids = latest_ids(&rule, tenant, registry)?;
-        compile(&rule, &ids, registry)?;
+        let schemas = compile(&rule, &ids, registry)?;
+        rule.check_fields(&schemas).map_err(InvalidSetting::new)?;
     }
     if ids != draft.schemas()
         && let Some(sink) = draft.sink_mut()
@@ -69,7 +70,8 @@ pub fn check_replacement(
     let mut schemas = compile(&rule, sink.schemas(), registry)?;
     let replacement = Descriptors::parse(descriptor_set).map_err(InvalidSetting::new)?;
     schemas.insert(name.plain(), replacement);
-    rule.check_schemas(&schemas).map_err(InvalidSetting::new)
+    rule.check_schemas(&schemas).map_err(InvalidSetting::new)?;
+    rule.check_fields(&schemas).map_err(InvalidSetting::new)
 }
 
 /// The names of the fields that a message type loses between two descriptor sets.

@@ -13,6 +13,7 @@ mod error;
 mod escape;
 mod evaluator;
 mod expression;
+mod field_check;
 mod functions;
 mod lexer;
 mod operators;

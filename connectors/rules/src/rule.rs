@@ -3,6 +3,7 @@
 use crate::error::{EvalError, SyntaxError};
 use crate::evaluator::{self, Extent, Output};
 use crate::expression::{Expr, Item, SchemaUse, Statement};
+use crate::field_check;
 use crate::functions::{Context, Environment};
 use crate::parser::{Parser, Schema};
 use crate::payload_use::PayloadUse;
@@ -87,6 +88,12 @@ impl Rule {
             schemas.find(&used.schema, &used.message_type)?;
         }
         Ok(())
+    }
+
+    /// Checks that the types in `schemas` have the fields that the rule reads from them. An
+    /// evaluation would treat any other field as missing.
+    pub fn check_fields(&self, schemas: &Schemas) -> Result<(), SchemaError> {
+        field_check::check(&self.statement, schemas)
     }
 
     /// Maps an input object to output objects. If one element of `FOREACH` fails, the message has

@@ -25,7 +25,7 @@ const MAX_NAME_BYTES: usize = 256;
 /// Why a descriptor set is refused, or does not fit a rule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct SchemaError(String);
+pub struct SchemaError(pub(crate) String);
 
 /// The schemas that `schema_decode` can use, by name.
 #[derive(Clone, Debug, Default)]

@@ -15,6 +15,8 @@ pub(crate) struct Types {
 pub(crate) struct MessageType {
     /// Sorted by number.
     pub(super) fields: Vec<Field>,
+    /// The indexes of the fields, sorted by name.
+    by_name: Vec<usize>,
     /// The field names of each oneof.
     pub(super) oneofs: BTreeMap<usize, Vec<String>>,
     /// The indexes of the fields that have a value even if they are absent.
@@ -33,11 +35,26 @@ impl MessageType {
                 Label::Implicit | Label::Repeated | Label::Map => defaults.push(index),
             }
         }
+        let mut by_name: Vec<usize> = (0..fields.len()).collect();
+        by_name.sort_by_key(|&index| fields[index].name.as_str());
         Self {
             fields,
+            by_name,
             oneofs,
             defaults,
         }
+    }
+
+    pub(crate) fn fields(&self) -> &[Field] {
+        &self.fields
+    }
+
+    pub(crate) fn field_named(&self, name: &str) -> Option<&Field> {
+        let found = self
+            .by_name
+            .binary_search_by_key(&name, |&index| self.fields[index].name.as_str());
+        let position = found.ok()?;
+        Some(&self.fields[self.by_name[position]])
     }
 
     pub(super) fn field(&self, number: u32) -> Option<&Field> {

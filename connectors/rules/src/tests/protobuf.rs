@@ -115,6 +115,48 @@ fn schemas_of_a_rule_are_checked_before_it_runs() {
 }
 
 #[test]
+fn path_is_refused_only_if_no_decoded_type_has_it() {
+    let table = "
+        r.typo > 0 => the field `typo`, which its Protobuf schema lacks; the fields include: sensor
+        r.batery > 0 => did you mean `battery`?
+        r.battery > 0 AND r.number > 0 AND r.place.path[1] = 1 => ok
+        NOT abs(1 + r.place.typo) IN (1) => `typo`
+        CASE WHEN qos = 1 THEN 1 = r.typo END => `typo`
+        r.battery.typo => the value has no fields
+        r.sensor.json.key = b.labels.any.json => ok
+        b.places.any.floor = b.readings[1..2][-1].battery => ok
+        b.places.any.typo => `typo`
+        b.readings.sensor => the value is an array
+        b.sent[1] => not repeated
+        nth(qos, sublist(2, b.readings)).typo => `typo`
+        first(map_values(b.places)).typo => `typo`
+        map_get('place.typo', r) => `typo`
+        map_get('typo', r, 0) = map_put('new', 1, r).new => ok
+        r.gateway => `gateway`
+        either.gateway = either.sensor => ok
+        either.typo => `typo`
+        coalesce(b.sent, r.place, null).floor => ok
+        coalesce(b.sent, r.place, null).typo => `typo`
+        coalesce(r, payload).anything => ok
+    ";
+    for (condition, expected) in cases(table) {
+        let aliases = "schema_decode('acme', payload, 'Batch') AS b, b.readings[1] AS r,
+            CASE qos WHEN 0 THEN b WHEN 1 THEN r END AS either";
+        for sql in [
+            format!("SELECT {aliases} FROM 't' WHERE {condition}"),
+            format!("FOREACH {aliases}, b.readings AS r INCASE {condition} FROM 't'"),
+            format!("FOREACH {aliases}, b.readings DO item AS r, {condition} AS x FROM 't'"),
+        ] {
+            let outcome = match parse(&sql).unwrap().check_fields(&SCHEMAS) {
+                Ok(()) => "ok".to_owned(),
+                Err(error) => error.to_string(),
+            };
+            assert_contains(&outcome, expected);
+        }
+    }
+}
+
+#[test]
 fn malformed_payloads_name_the_field() {
     assert_contains(&decode("Batch", &BATCH[..BATCH.len() - 1]), "truncated");
     assert_contains(&decode("Batch", br#"{"gateway":1}"#), "not valid Protobuf");

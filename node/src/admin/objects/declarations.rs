@@ -680,6 +680,48 @@ mod tests {
     }
 
     #[test]
+    fn rule_and_schema_are_refused_unless_their_fields_agree() {
+        let schema = |field: &str| {
+            // A file `m.proto` with `message M { optional int32 FIELD = 1; }`.
+            let start = b"\x0a\x19\x0a\x07m.proto\x22\x0e\x0a\x01M\x12\x09\x0a\x01";
+            let end = b"\x18\x01\x20\x01\x28\x05";
+            let base64 = BASE64.encode(&[&start[..], field.as_bytes(), &end[..]].concat());
+            format!("[[schema]]\nname = 's'\ndescriptor_set = '{base64}'\n")
+        };
+        let sink = |field: &str| {
+            let sql = format!(
+                "SELECT schema_decode('s', payload, 'M') AS r FROM 't' WHERE r.{field} > 0"
+            );
+            format!("[[sink]]\nname = 'k'\nurl = 'http://h'\nsql = \"{sql}\"\n")
+        };
+        let apply = |tables: &[String], existing: &[Object], registry: &SchemaRegistry| {
+            let declared = DeclaredObjects::parse(&tables.concat()).unwrap();
+            let planned = declared.plan(existing, &StoredSecrets::new(), registry, false, 4);
+            planned.map_err(|problem| problem.error)
+        };
+        let empty = SchemaRegistry::default();
+        let error = apply(&[schema("a"), sink("b")], &[], &empty).unwrap_err();
+        assert!(error.contains("the field `b`"), "{error}");
+
+        let mut first = apply(&[schema("a"), sink("a")], &[], &empty).unwrap();
+        let registry = empty.with(first.schemas.remove(0));
+        let CatalogCommand::Create { name, spec, .. } = first.changes.remove(0).command else {
+            panic!("expected a creation");
+        };
+        let existing = [Object {
+            id: ObjectId::new(1),
+            name,
+            created: Timestamp::new(0),
+            spec,
+        }];
+        for tables in [vec![schema("b")], vec![schema("b"), sink("a")]] {
+            let error = apply(&tables, &existing, &registry).unwrap_err();
+            assert!(error.contains("the field `a`"), "{error}");
+        }
+        apply(&[schema("b"), sink("b")], &existing, &registry).unwrap();
+    }
+
+    #[test]
     fn file_recreates_only_an_unedited_object() {
         let file = |url: &str, extra: &str| {
             let text = format!("[[sink]]\nname = 'a'\ntopics = ['t']\nurl = '{url}'\n{extra}");

@@ -235,7 +235,7 @@ pub(super) fn parse_descriptor_set(base64: &str) -> Result<Vec<u8>, Problem> {
     }
 }
 
-/// Fails if the new version lacks a type that a sink's rule names.
+/// Fails if the new version lacks a type or a field that a sink's rule names.
 fn replacement(
     catalog: &Catalog,
     id: SchemaId,
@@ -248,13 +248,14 @@ fn replacement(
                 Code::Conflict,
                 format!("sink `{}`: {error}", sink.name.plain()),
             )
-            .with_hint("keep the type until no rule names it")
+            .with_hint("keep it until no rule names it, or change both with `quorate apply`")
         })?;
     }
     Ok(CatalogCommand::AddSchema { id, descriptor_set })
 }
 
-/// A missing field is no error in a rule, so a `WHERE` that names one silently excludes messages.
+/// Covers the uses of a field that [`replacement`] accepts, as when another of the rule's types
+/// still has it. A `WHERE` would silently exclude the messages that lack it.
 fn of_removed_fields(
     catalog: &Catalog,
     scope: Scope,

@@ -220,13 +220,16 @@ def test_declined_schema_update_changes_nothing(rig, webhook, tmp_path):
     assert rig.node.query(*update, "--yes")["schema"]["version"] == 18
 
 
-def test_schema_update_asks_before_it_removes_a_field_of_a_rule(rig, webhook, tmp_path):
+def test_schema_update_removes_only_a_field_that_no_rule_needs(rig, webhook, tmp_path):
     old = Protoc(tmp_path / "v1", "int32 a = 1;")
     new = Protoc(tmp_path / "v2", "int32 b = 1;")
     rig.node.cli("schema", "create", rig.name, old.descriptors)
-    rig.sink(webhook.url, sql=decoding(rig, "r.a AS a"))
+    rig.assert_refused("the field `b`", webhook.url, sql=decoding(rig, "r.b AS b"))
+    sink = rig.sink(webhook.url, sql=decoding(rig, "r.a AS a"))
     update = ["schema", "update", rig.name, new.descriptors]
-    assert "the field `a`" in execute(rig.node, *update).stderr
+    assert "the field `a`" in execute(rig.node, *update, "--yes").stderr
+    sink.run("update", sql=decoding(rig, "map_put('c', 1, r).a AS a"))
+    assert "which the new version removes" in execute(rig.node, *update).stderr
     assert rig.node.query("schema", "show", rig.name)["schema"]["version"] == 1
     assert rig.node.query(*update, "--yes")["schema"]["version"] == 2
 
