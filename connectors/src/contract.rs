@@ -393,6 +393,12 @@ pub enum Incoming {
         /// invalid, as it must be if the payload is incomplete.
         message: IncomingMessage,
     },
+    /// Stands for messages that the server deleted before they were read, and becomes a dead letter.
+    Lost {
+        reason: String,
+        /// Its topic is empty, so that no retry publishes it.
+        message: IncomingMessage,
+    },
 }
 
 #[derive(Debug)]

@@ -61,7 +61,9 @@ impl<'a> Publisher<'a> {
                 Incoming::Message(message) => {
                     return self.classify(ReasonCode::TopicNameInvalid, &message.topic);
                 }
-                Incoming::Invalid { reason, .. } => return Ok(Step::Rejected(reason.clone())),
+                Incoming::Invalid { reason, .. } | Incoming::Lost { reason, .. } => {
+                    return Ok(Step::Rejected(reason.clone()));
+                }
                 Incoming::Skipped => return Ok(Step::Skipped),
             }
         }

@@ -1,6 +1,7 @@
 //! Converts a source's records to messages.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use data_encoding::BASE64;
 use quorate_model::retained::QoS;
@@ -84,6 +85,26 @@ impl Decoder {
         Incoming::Invalid {
             reason: format!("record {}: {reason}", self.id(record)),
             message: message(record, String::new(), &self.properties(record)),
+        }
+    }
+
+    pub(super) fn lost(&self, partition: i32, offsets: Range<i64>) -> Incoming {
+        let first = FetchedRecord {
+            partition,
+            offset: offsets.start,
+            key: None,
+            value: None,
+            headers: Headers::new(),
+        };
+        Incoming::Lost {
+            reason: format!(
+                "Kafka deleted offsets {} to {} of partition {partition} before the source read \
+                 them; check the retention of the topic `{}`",
+                offsets.start,
+                offsets.end - 1,
+                self.kafka_topic
+            ),
+            message: message(&first, String::new(), &self.properties(&first)),
         }
     }
 

@@ -242,6 +242,11 @@ impl<'a> SourceWorker<'a> {
                     next += 1;
                     continue;
                 }
+                // Waiting for the upgrade would only lose more.
+                Ok(Step::Rejected(reason)) if matches!(batch[next], Incoming::Lost { .. }) => {
+                    self.retrier.on_discarded(&reason);
+                    1
+                }
                 Ok(Step::Rejected(reason)) => {
                     return Err(Unavailable::new(format!(
                         "{reason}; correct that, set `skip_rejected`, or finalize the upgrade to \
@@ -271,7 +276,9 @@ impl<'a> SourceWorker<'a> {
     ) -> Result<(), Unavailable> {
         let mut messages = Vec::with_capacity(rejected.len());
         for (index, reason) in rejected {
-            let (Incoming::Message(message) | Incoming::Invalid { message, .. }) = unsettled[index]
+            let (Incoming::Message(message)
+            | Incoming::Invalid { message, .. }
+            | Incoming::Lost { message, .. }) = unsettled[index]
             else {
                 unreachable!("a skipped message was rejected");
             };

@@ -37,6 +37,7 @@ const TOPICS: &[&str] = &["a", "b", "c"];
 struct Node {
     /// The responses to the first attempts to publish to `b` or `d`.
     refusals: Mutex<VecDeque<ReasonCode>>,
+    view: Mutex<Option<ClusterView>>,
     is_full: bool,
     /// Whether each of the first requests finds room for its dead letters.
     has_room: Mutex<VecDeque<bool>>,
@@ -65,7 +66,11 @@ impl Host for Node {
         0
     }
 
-    fn view(&self, _: &mut dyn FnMut(&ClusterView)) {}
+    fn view(&self, read: &mut dyn FnMut(&ClusterView)) {
+        if let Some(view) = &*self.view.lock() {
+            read(view);
+        }
+    }
 
     fn node_name(&self) -> &str {
         "node"
@@ -128,7 +133,7 @@ impl LocalBroker for Node {
     }
 }
 
-/// It has one message on each topic.
+/// It has one message on each topic, except that it has deleted the one with an empty topic.
 #[derive(Clone, Copy)]
 struct Server {
     topics: &'static [&'static str],
@@ -169,7 +174,7 @@ impl Source for Connection {
         }
         let mut batch = Vec::new();
         for topic in &self.server.topics[self.next..] {
-            batch.push(Incoming::Message(IncomingMessage {
+            let message = IncomingMessage {
                 topic: (*topic).to_owned(),
                 key: self.server.key.map(str::to_owned),
                 payload: vec![0; self.server.payload_bytes],
@@ -177,7 +182,13 @@ impl Source for Connection {
                 retain: false,
                 properties: Vec::new(),
                 expiry_s: None,
-            }));
+            };
+            if topic.is_empty() {
+                let reason = String::from("deleted");
+                batch.push(Incoming::Lost { reason, message });
+            } else {
+                batch.push(Incoming::Message(message));
+            }
         }
         Box::pin(ready(Ok(batch)))
     }
@@ -343,4 +354,21 @@ async fn skip_rejected_discards_only_the_rejected_message() {
     assert!(host.dead_letters.lock().is_empty());
     assert_eq!(*host.published.lock(), ["a", "c"]);
     assert_eq!(*host.position.lock(), "3");
+}
+
+#[tokio::test(start_paused = true)]
+async fn loss_becomes_a_dead_letter_but_does_not_wait_for_the_upgrade() {
+    let topics = &["a", "", "c"];
+    let unfinalized = ClusterView::new(0);
+    assert!(unfinalized.cluster_version() < 4);
+    for (view, letters) in [(None, 1), (Some(unfinalized), 0)] {
+        let node = Node {
+            view: Mutex::new(view),
+            ..Node::default()
+        };
+        let host = run_source(Server { topics, ..SERVER }, node, false).await;
+        assert_eq!(host.dead_letters.lock().concat().len(), letters);
+        assert_eq!(*host.published.lock(), ["a", "c"]);
+        assert_eq!(*host.position.lock(), "3");
+    }
 }

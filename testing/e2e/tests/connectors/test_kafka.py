@@ -104,6 +104,12 @@ def login(kafka):
     return f"kafkas://{kafka.username}:{kafka.password}@{HOST}:{kafka.sasl_port}"
 
 
+def delete_records(rig, kafka, before):
+    admin = AdminClient(kafka.client_config)
+    [deletion] = admin.delete_records([TopicPartition(rig.name, 0, before)]).values()
+    deletion.result(TIMEOUT_SECONDS)
+
+
 def configure_quota(kafka, *change):
     client = ["--entity-type", "clients", "--entity-name", "quorate"]
     tool = ["org.apache.kafka.tools.ConfigCommand", "--bootstrap-server", kafka.bootstrap]
@@ -745,6 +751,39 @@ def test_source_skips_nothing_of_a_recreated_topic(rig, kafka, last_value):
     produce(rig, kafka, [*numbered(5), "end"])
     source.run("resume")
     assert subscriber.receive_until(b"end") == numbered(5)
+
+
+@pytest.mark.parametrize("kept", [[], [b"kept"]], ids=["all", "some"])
+def test_records_deleted_before_they_were_read_become_a_dead_letter(rig, kafka, kept):
+    subscriber = rig.subscriber(rig.name)
+    source = rig.source(create_topic(rig, kafka))
+    produce(rig, kafka, ["read"])
+    source.wait_for_worker(delivered=1)
+    source.run("pause")
+    source.wait_for_worker(state="paused")
+    produce(rig, kafka, [*numbered(3), *kept])
+    delete_records(rig, kafka, before=4)
+    source.run("resume")
+    source.wait_until("reports the loss", lambda: source.run("dead-letters")["messages"])
+    produce(rig, kafka, ["end"])
+    assert subscriber.receive_until(b"end") == [b"read", *kept]
+    rig.assert_dead_letters(source, "deleted offsets 1 to 3 of partition 0")
+
+
+def test_deleting_records_that_were_read_is_no_loss(rig, kafka):
+    subscriber = rig.subscriber(rig.name)
+    source = rig.source(create_topic(rig, kafka))
+    produce(rig, kafka, ["read"])
+    source.wait_for_worker(delivered=1)
+    source.run("pause")
+    delete_records(rig, kafka, before=1)
+    transact(rig, kafka, (["aborted"], False), (["end"], True))
+    source.run("resume")
+    assert subscriber.receive_until(b"end") == [b"read"]
+    # The source acknowledges a batch, with its dead letters, before it takes the next.
+    produce(rig, kafka, ["next"])
+    assert subscriber.receive_until(b"next") == []
+    rig.assert_dead_letters(source)
 
 
 def test_source_asks_before_it_forgets_its_offsets(rig, kafka):

@@ -150,8 +150,8 @@ impl ClientContext for Events {
     const ENABLE_REFRESH_OAUTH_TOKEN: bool = true;
 
     fn log(&self, _: RDKafkaLogLevel, facility: &str, reason: &str) {
-        // A reset offset and a failed commit. The worker reports whatever stops it.
-        if matches!(facility, "OFFSET" | "COMMITFAIL") {
+        // The worker reports whatever stops it, and the reader an offset reset that matters.
+        if facility == "COMMITFAIL" {
             self.warn(facility, reason);
         } else {
             tracing::debug!(

@@ -9,6 +9,7 @@
 //! - `topic_id`: tells a topic from an earlier one of the same name.
 //! - `reader`: takes records from the consumer, on its thread.
 //! - `damage`: holds back a partition whose next batch fails its CRC.
+//! - `retention`: finds the offsets that Kafka deleted before they were read.
 //! - `decompress`: bounds the memory of compressed batches.
 //! - `thread`: keeps librdkafka's blocking calls off the runtime.
 //! - `events`: receives its errors, logs and requests for tokens.
@@ -20,6 +21,7 @@ mod monitor;
 mod producer;
 mod progress;
 mod reader;
+mod retention;
 mod sink;
 mod size_limits;
 mod source;

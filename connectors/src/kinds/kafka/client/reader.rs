@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::ffi::CStr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{ptr, slice};
 
 use parking_lot::Mutex;
@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use super::damage::{DamagedPartitions, failed_partition};
 use super::decompress::unreadable_batch;
 use super::events::{Events, is_connection_error};
+use super::retention::{Consumed, log_start};
 use super::{LOOKUP_TIMEOUT, POLL_INTERVAL};
 use crate::contract::{Incoming, Unavailable};
 use crate::kinds::kafka::Headers;
@@ -25,6 +26,7 @@ use crate::kinds::kafka::position::{PartitionPosition, checksum};
 
 const MAX_BATCH_MESSAGES: usize = 1_024;
 const MAX_BATCH_BYTES: usize = 1 << 20;
+const RETENTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An assigned partition, and a new position in it.
 pub(super) type Progress = (usize, PartitionPosition);
@@ -48,6 +50,8 @@ pub(super) struct Reader {
     unverified: Unverified,
     /// The first offset that has not been read, of each partition that is not `unverified`.
     offsets: HashMap<i32, i64>,
+    consumed: Consumed,
+    retention_checked_at: Instant,
     damaged: DamagedPartitions,
     /// While this is full the reader waits, and the consumer stops fetching.
     batches: mpsc::Sender<Result<Batch, Unavailable>>,
@@ -64,6 +68,8 @@ impl Reader {
             decoder,
             unverified,
             offsets: HashMap::new(),
+            consumed: Consumed::default(),
+            retention_checked_at: Instant::now(),
             damaged: DamagedPartitions::new(topic),
             batches,
         }
@@ -113,7 +119,91 @@ impl Reader {
                 Err(error) => return Err(error),
             }
         }
+        if self.retention_checked_at.elapsed() >= RETENTION_CHECK_INTERVAL {
+            self.check_retention(consumer, batch)?;
+        }
         Ok(())
+    }
+
+    /// Finds the losses that no record follows.
+    fn check_retention(
+        &mut self,
+        consumer: &BaseConsumer<Events>,
+        batch: &mut Batch,
+    ) -> Result<(), KafkaError> {
+        self.retention_checked_at = Instant::now();
+        let positions = consumer.position()?;
+        for position in positions.elements() {
+            let partition = position.partition();
+            let Some(start) = log_start(consumer, position.topic(), partition) else {
+                continue;
+            };
+            self.add_loss(consumer, partition, start, batch);
+            if let Offset::Offset(offset) = position.offset() {
+                self.consumed.set(partition, offset);
+            }
+        }
+        Ok(())
+    }
+
+    /// The first offset that has not been read.
+    fn unread(&self, partition: i32) -> Option<i64> {
+        if let Some(stored) = self.unverified.lock().get(&partition) {
+            return Some(stored.offset);
+        }
+        self.offsets.get(&partition).copied()
+    }
+
+    /// Reports the unread offsets before `start`, if any, and moves the position past them.
+    fn add_loss(
+        &mut self,
+        consumer: &BaseConsumer<Events>,
+        partition: i32,
+        start: i64,
+        batch: &mut Batch,
+    ) {
+        let Some(unread) = self.unread(partition) else {
+            return;
+        };
+        let Some(lost) = self.consumed.lost(partition, unread, start) else {
+            return;
+        };
+        let incoming = self.decoder.lost(partition, lost);
+        if let Incoming::Lost { reason, .. } = &incoming {
+            consumer.context().warn("RETENTION", reason);
+        }
+        self.unverified.lock().remove(&partition);
+        self.offsets.insert(partition, start);
+        let position = PartitionPosition {
+            offset: start,
+            checksum: None,
+        };
+        batch.messages.push(incoming);
+        batch.progress.push((partition as usize, position));
+    }
+
+    /// Looks for the cause if `record` does not follow the previous one.
+    fn check_sequence(
+        &mut self,
+        consumer: &BaseConsumer<Events>,
+        record: &BorrowedMessage<'_>,
+        batch: &mut Batch,
+    ) {
+        let partition = record.partition();
+        let offset = record.offset();
+        let Some(unread) = self.unread(partition) else {
+            return;
+        };
+        if offset > unread {
+            if let Some(start) = log_start(consumer, record.topic(), partition) {
+                self.add_loss(consumer, partition, start.min(offset), batch);
+            }
+        } else if offset.saturating_add(1) < unread {
+            let reason = format!(
+                "partition {partition} ended before offset {unread}; continuing at {offset}"
+            );
+            consumer.context().warn("TRUNCATION", &reason);
+        }
     }
 
     fn on_damage(&mut self, consumer: &BaseConsumer<Events>) -> Result<(), KafkaError> {
@@ -135,6 +225,7 @@ impl Reader {
         record: &BorrowedMessage<'_>,
         batch: &mut Batch,
     ) -> Result<(), KafkaError> {
+        self.check_sequence(consumer, record, batch);
         let partition = record.partition();
         let unreadable = unreadable_batch(record);
         let mut position = PartitionPosition {
