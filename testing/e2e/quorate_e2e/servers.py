@@ -325,6 +325,36 @@ class InfluxDb(ServerProcess):
         return result["series"][0]["values"] if "series" in result else []
 
 
+class Nginx(ServerProcess):
+    """Requires a client certificate, and forwards to `upstream`. Below `/echo`, it refuses."""
+
+    def __init__(self, pki, upstream):
+        super().__init__(pki)
+        self.upstream = upstream
+        self.url = f"https://{HOST}:{self.port}"
+
+    def prepare(self):
+        modules = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        temporary = " ".join(f"{module}_temp_path {module};" for module in modules)
+        self.config_file.write_text(
+            "daemon off; master_process off; pid nginx.pid; events {}\n"
+            f"http {{ access_log off; {temporary}\n"
+            f"server {{ listen {HOST}:{self.port} ssl; ssl_verify_client on;\n"
+            f"ssl_certificate {self.pki.server_cert}; ssl_certificate_key {self.pki.server_key};\n"
+            f"ssl_client_certificate {self.pki.ca};\n"
+            "location /echo { return 400 $uri; }\n"
+            f"location / {{ proxy_pass {self.upstream}; }} }} }}\n"
+        )
+
+    def command(self):
+        return ["nginx", "-p", self.directory, "-c", self.config_file, "-e", "stderr"]
+
+    def is_ready(self, _):
+        assert self.process.poll() is None, self.log_tail()
+        # It writes this once it listens.
+        return (self.directory / "nginx.pid").exists()
+
+
 def java(*arguments):
     """Returns a command with Kafka's class path, tuned for a quick start on few CPUs."""
     return [

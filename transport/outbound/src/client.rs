@@ -146,6 +146,12 @@ impl HttpClient {
         })
     }
 
+    /// Whether `response` looks like the refusal of a certificate that the server has asked for.
+    pub fn may_have_refused_certificate(&self, response: &Response<impl AsRef<[u8]>>) -> bool {
+        self.pool.connector.was_asked_for_certificate()
+            && certificate_error(response.status(), response.body().as_ref()).is_some()
+    }
+
     /// Ignores other failures, because the server need not support `request`.
     async fn certificate_refusal(
         &self,
@@ -256,7 +262,7 @@ impl HttpClient {
 }
 
 /// The title of the page with which nginx refuses a client's certificate, instead of a TLS alert.
-pub fn certificate_error(status: StatusCode, body: &[u8]) -> Option<&'static str> {
+fn certificate_error(status: StatusCode, body: &[u8]) -> Option<&'static str> {
     if status != StatusCode::BAD_REQUEST {
         return None;
     }

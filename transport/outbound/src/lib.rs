@@ -29,7 +29,7 @@ mod tls;
 pub mod x509_v1;
 
 pub use self::chain::check_chain_limits;
-pub use self::client::{Body, HttpClient, HttpFuture, certificate_error};
+pub use self::client::{Body, HttpClient, HttpFuture};
 pub use self::error::HttpError;
 pub use self::proxy::{InvalidProxy, Proxies};
 pub use self::reach::{AllowList, Reach};

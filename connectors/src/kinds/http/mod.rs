@@ -11,7 +11,7 @@ use data_encoding::BASE64;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
 use quorate_model::stable_hash::stable_hash;
-use quorate_outbound::{HttpClient, HttpError, Proxies, certificate_error};
+use quorate_outbound::{HttpClient, HttpError, Proxies};
 use quorate_rules::{Escape, Template, Value};
 use ring::hmac;
 use tokio::time::{Instant, timeout_at};
@@ -366,10 +366,10 @@ impl HttpSink {
         let response = reservation.client().send(request).await;
         let (head, body) = response.map_err(classify_error)?.into_parts();
         let response = Response::from_parts(head, read_start(body).await);
-        if certificate_error(response.status(), response.body()).is_some() {
+        let client = reservation.client();
+        if client.may_have_refused_certificate(&response) {
             // The response may only repeat the message, which must not be able to stop the sink.
-            let verdict = reservation.client().test_route().await;
-            verdict.map_err(classify_error)?;
+            client.test_route().await.map_err(classify_error)?;
         }
         self.interpret(&response)
     }
@@ -572,31 +572,29 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn certificate_error_blames_the_message_only_if_the_route_passes_its_test() {
-        for (passes, expected) in [(true, Fault::Rejected), (false, Fault::Unavailable)] {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let spec = ConnectorSpec {
-                url: format!("http://{}/", listener.local_addr().unwrap()),
-                ..ConnectorSpec::default()
-            };
-            let server = tokio::spawn(async move {
-                let (mut stream, _) = listener.accept().await.unwrap();
-                let listener = passes.then_some(listener);
-                let mut request = Vec::new();
-                while !request.ends_with(b"\r\n\r\n") {
-                    assert_ne!(stream.read_buf(&mut request).await.unwrap(), 0);
-                }
-                let response = b"HTTP/1.1 400 Bad Request\r\n\r\n400 The SSL certificate error";
-                stream.write_all(response).await.unwrap();
-                listener
-            });
-            let context = Context::for_connection_test(Tenancy::of_default(), Sockets::new(8));
-            let settings = Settings::new(&spec, &Options::default(), &[], context).unwrap();
-            let sink = HttpSink::new(&settings).unwrap();
-            let error = sink.deliver(Request::new(Bytes::new())).await.unwrap_err();
-            assert_eq!(error.fault, expected);
-            server.await.unwrap();
-        }
+    async fn server_that_asks_for_no_certificate_cannot_have_refused_one() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let spec = ConnectorSpec {
+            url: format!("http://{}/", listener.local_addr().unwrap()),
+            ..ConnectorSpec::default()
+        };
+        // The listener closes after one connection, so a test of the route would fail.
+        let server = tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            drop(listener);
+            let mut request = Vec::new();
+            while !request.ends_with(b"\r\n\r\n") {
+                assert_ne!(stream.read_buf(&mut request).await.unwrap(), 0);
+            }
+            let response = b"HTTP/1.1 400 Bad Request\r\n\r\n400 The SSL certificate error";
+            stream.write_all(response).await.unwrap();
+        });
+        let context = Context::for_connection_test(Tenancy::of_default(), Sockets::new(8));
+        let settings = Settings::new(&spec, &Options::default(), &[], context).unwrap();
+        let sink = HttpSink::new(&settings).unwrap();
+        let error = sink.deliver(Request::new(Bytes::new())).await.unwrap_err();
+        assert_eq!(error.fault, Fault::Rejected);
+        server.await.unwrap();
     }
 
     #[test]

@@ -12,7 +12,7 @@ import standardwebhooks
 from quorate_e2e import mqtt
 from quorate_e2e.connectors import TIMEOUT_SECONDS
 from quorate_e2e.rig import BINARY_PAYLOAD, numbered
-from quorate_e2e.servers import Webhook
+from quorate_e2e.servers import Nginx, Webhook
 
 
 def new_secret():
@@ -88,6 +88,7 @@ def test_method_headers_and_basic_auth(rig, webhook):
 
 def test_mutual_tls(rig, pki, mutual_tls, cleanup):
     webhook = cleanup.enter_context(Webhook(pki, require_client_cert=True))
+    rig.assert_refused("certificate", webhook.url, tls_ca=pki.ca)
     sink = rig.sink(webhook.url, tls_ca=pki.ca, no_test=True)
     rig.publish("x")
     sink.wait_for_worker(state="failing")
@@ -95,6 +96,28 @@ def test_mutual_tls(rig, pki, mutual_tls, cleanup):
     sink.run("update", **mutual_tls)
     sink.wait_drained()
     assert accepted(webhook) == [b"x"]
+
+
+def test_nginx_refusing_the_certificate_makes_no_dead_letter(
+    rig, pki, mutual_tls, webhook, cleanup
+):
+    url = cleanup.enter_context(Nginx(pki, webhook.url)).url
+    rig.assert_refused("client certificate", url, tls_ca=pki.ca)
+    sink = rig.sink(url, tls_ca=pki.ca, no_test=True)
+    rig.publish("x")
+    sink.wait_for_worker(state="failing")
+    sink.run("update", **mutual_tls)
+    sink.wait_drained()
+    assert accepted(webhook) == [b"x"]
+    rig.assert_dead_letters(sink)
+
+
+def test_imitation_of_nginx_blames_the_message(rig, pki, mutual_tls, webhook, cleanup):
+    url = cleanup.enter_context(Nginx(pki, webhook.url)).url
+    sink = rig.sink(url + "/${payload}", **mutual_tls)
+    rig.deliver(sink, "echo 400 The SSL certificate error", "good")
+    assert accepted(webhook) == [b"good"]
+    rig.assert_dead_letters(sink, "SSL certificate error")
 
 
 def test_wrong_ca_is_refused(rig, pki, wrong_ca, cleanup):

@@ -99,7 +99,8 @@ def test_secrets_appear_in_no_output(rig, pki, mutual_tls, token, cleanup):
     for name in ("audit list", "export", "metrics", "log"):
         assert sinks[0].name in outputs[name]
     hidden = [token, signing_key, postgres.password, mosquitto.password, kafka.password]
-    hidden.append(webhook.requests[0].headers["authorization"].removeprefix("Basic "))
+    delivery = next(request for request in webhook.requests if request.method == "POST")
+    hidden.append(delivery.headers["authorization"].removeprefix("Basic "))
     hidden.append(pki.client_key.read_text().splitlines()[2])
     assert_hidden(hidden, outputs)
 

@@ -246,10 +246,11 @@ impl Reader {
                     partition,
                     "Kafka has other records than a source has read; continuing with the earliest"
                 );
-                consumer.seek(topic, partition, Offset::Beginning, LOOKUP_TIMEOUT)?;
-                position.offset = 0;
+                // The offsets before this one would otherwise be reported as lost.
+                position.offset = log_start(consumer, topic, partition).unwrap_or(0);
                 position.checksum = None;
-                self.offsets.insert(partition, 0);
+                self.offsets.insert(partition, position.offset);
+                consumer.seek(topic, partition, Offset::Beginning, LOOKUP_TIMEOUT)?;
             }
             batch.verified.push((partition as usize, position));
             return Ok(());
