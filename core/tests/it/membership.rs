@@ -123,7 +123,10 @@ async fn leader_steps_down_after_removing_itself() {
         (leader.metrics().role == Role::Learner).then_some(())
     })
     .await;
-    assert_eq!(leader.metrics().leader, None);
+    // It learns of its successor only if a late append of its own is rejected.
+    if let Some(known) = leader.metrics().leader {
+        assert_eq!(known, new_leader.node());
+    }
     // Completes the removal in case the old leader lost leadership before committing it.
     new_leader.remove(leader.node()).await.unwrap();
     write_setting(&new_leader, "k", "v").await;
