@@ -249,8 +249,8 @@ fn write_path(bytes: &[u8], refused: &[u8], out: &mut Vec<u8>) -> EvalResult<()>
     }
     if let Some(byte) = bytes.iter().copied().find(|byte| refused.contains(byte)) {
         return Err(EvalError::new(format!(
-            "the value contains {:?}, which could select another route; use ${{path(...)}} to \
-             allow that",
+            "the value contains `{}`, which could select another route; put it in the query or a \
+             header, or use ${{path(...)}} if the server does not decode it",
             char::from(byte)
         )));
     }

@@ -57,7 +57,8 @@ pub(super) fn refusal(cause: RefusalCause) -> Finding {
         RefusalCause::BadCredentials => (
             "A login was refused for bad credentials",
             "Correct the device's user name, password or token, or run `quorate user passwd \
-             NAME`. For a user in PostgreSQL, check its row and `auth.postgres.salt_position`.",
+             NAME`. For a user in PostgreSQL, check its row and `auth.postgres.salt_position`. If \
+             the HTTP backend responds with 404 to every client, check `auth.http.url`.",
         ),
         RefusalCause::NotAuthorized => (
             "A login was refused as not authorised",
