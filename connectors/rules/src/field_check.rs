@@ -163,7 +163,7 @@ impl<'a> Checker<'a> {
                 let map = self.infer(map)?;
                 Ok(map.convert(Container::Map, Container::Array))
             }
-            // With a default, these say that the field need not exist.
+            // A call with a default is not checked: its author expects the field to be missing.
             ("map_get", [Expr::Literal(Value::Text(key)), map]) => {
                 let keys = key.split('.').map(str::to_owned);
                 let path: Vec<Segment> = keys.map(Segment::Key).collect();
@@ -258,7 +258,7 @@ impl<'a> Shape<'a> {
     fn of_field(types: &'a Types, field: &Field) -> Self {
         let (kind, container) = match (field.label, field.kind) {
             (Label::Map, Kind::Message(entry)) => {
-                // An entry has been checked to consist of a key and a value.
+                // Loading the schema has checked that a map's entry has a key and a value.
                 let value = &types.messages[entry].fields()[1];
                 (value.kind, Container::Map)
             }

@@ -123,7 +123,7 @@ async fn leader_steps_down_after_removing_itself() {
         (leader.metrics().role == Role::Learner).then_some(())
     })
     .await;
-    // It learns of its successor only if a late append of its own is rejected.
+    // The removed leader learns of its successor only if a follower rejects a late append.
     if let Some(known) = leader.metrics().leader {
         assert_eq!(known, new_leader.node());
     }

@@ -351,7 +351,7 @@ class Nginx(ServerProcess):
 
     def is_ready(self, _):
         assert self.process.poll() is None, self.log_tail()
-        # It writes this once it listens.
+        # nginx writes its PID file once it listens.
         return (self.directory / "nginx.pid").exists()
 
 

@@ -31,7 +31,7 @@ pub(crate) enum Answer {
     /// The backend allows the client, but in a tenant that it cannot enter.
     Refuse(Refusal),
     Pass,
-    /// As `Pass`, by a 4xx status of the HTTP backend.
+    /// The HTTP backend has passed the login on with this 4xx status, which a refusal reports.
     PassWithStatus(StatusCode),
 }
 

@@ -368,7 +368,7 @@ impl HttpSink {
         let response = Response::from_parts(head, read_start(body).await);
         let client = reservation.client();
         if client.may_have_refused_certificate(&response) {
-            // The response may only repeat the message, which must not be able to stop the sink.
+            // The server may just be echoing a device's payload, so a test decides whom to blame.
             client.test_route().await.map_err(classify_error)?;
         }
         self.interpret(&response)

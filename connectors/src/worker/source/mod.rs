@@ -242,7 +242,7 @@ impl<'a> SourceWorker<'a> {
                     next += 1;
                     continue;
                 }
-                // Waiting for the upgrade would only lose more.
+                // The server would delete more messages while the source waited for the upgrade.
                 Ok(Step::Rejected(reason)) if matches!(batch[next], Incoming::Lost { .. }) => {
                     self.retrier.on_discarded(&reason);
                     1

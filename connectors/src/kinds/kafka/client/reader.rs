@@ -125,7 +125,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Finds the losses that no record follows.
+    /// Reports deleted offsets in partitions that deliver no later record to reveal the gap.
     fn check_retention(
         &mut self,
         consumer: &BaseConsumer<Events>,

@@ -18,7 +18,7 @@ use super::events::Events;
 pub(super) struct Consumed(HashMap<i32, i64>);
 
 impl Consumed {
-    /// Must follow a check, because a position after an offset reset is also past the loss.
+    /// Call this only after [`Self::lost`]: an offset reset moves the consumer past the loss too.
     pub(super) fn set(&mut self, partition: i32, offset: i64) {
         self.0.insert(partition, offset);
     }
@@ -42,7 +42,8 @@ pub(super) fn log_start(
     let client = consumer.client().native_ptr();
     let mut low = -1;
     let mut high = -1;
-    // SAFETY: The client and the name are alive. An error leaves both offsets as they are.
+    // SAFETY: `consumer` keeps the client alive, and the other pointers are to local variables.
+    // A failed call leaves `low` negative.
     let _ = unsafe {
         rd_kafka_get_watermark_offsets(client, topic.as_ptr(), partition, &mut low, &mut high)
     };
