@@ -9,7 +9,7 @@ use crate::path::Segment;
 use crate::protobuf::{Field, Kind, Label, SchemaError, Schemas, Types};
 use crate::value::Value;
 
-/// Each alias can double the number of shapes. A value with more is not checked.
+/// A value with more possible types is not checked, because each alias can double their number.
 const MAX_SHAPES: usize = 64;
 const MAX_LISTED_FIELDS: usize = 20;
 

@@ -133,7 +133,7 @@ impl LocalBroker for Node {
     }
 }
 
-/// It has one message on each topic, except that it has deleted the one with an empty topic.
+/// A server with one message on each of `topics`. An empty topic stands for a deleted message.
 #[derive(Clone, Copy)]
 struct Server {
     topics: &'static [&'static str],
