@@ -119,10 +119,20 @@ fn group_is_protected_by_a_member_that_did_not_create_it() {
     assert_refused_at_tenant_quota("user:acme:billing", "$share/g/orders", &["old", "billing"]);
 }
 
-/// The log is between the sizes at which its own refusals end and start.
 #[test]
 #[ignore = "slow: run by .ci/full slow-processes"]
 fn end_of_a_refusal_in_a_tenant_starts_none_for_others() {
+    assert_new_quota_refuses_no_others("10MB");
+}
+
+#[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
+fn removal_of_a_full_quota_starts_no_refusal_for_others() {
+    assert_new_quota_refuses_no_others("off");
+}
+
+/// The log is between the sizes at which its own refusals end and start.
+fn assert_new_quota_refuses_no_others(new_quota: &str) {
     let directory = tempfile::tempdir().unwrap();
     let protection = "sessions.refuse_when_full=['client:keeper', 'client:acme:billing']";
     let settings = SMALL_LOG.into_iter().chain([protection]).map(String::from);
@@ -133,19 +143,19 @@ fn end_of_a_refusal_in_a_tenant_starts_none_for_others() {
     for _ in 0..44_000_000 / LARGE_PAYLOAD_BYTES {
         publisher.publish(&message("keeper", QoS::AtLeastOnce, &payload));
     }
-    fill_and_raise_tenant_quota(&node, "orders", &["billing"]);
+    fill_and_raise_tenant_quota(&node, "orders", &["billing"], new_quota);
 }
 
 fn assert_refused_at_tenant_quota(pattern: &str, filter: &str, subscribers: &[&str]) {
     let directory = tempfile::tempdir().unwrap();
     let settings = vec![format!("sessions.refuse_when_full={pattern}")];
     let node = Node::start_serving(directory.path(), "one", settings);
-    fill_and_raise_tenant_quota(&node, filter, subscribers);
+    fill_and_raise_tenant_quota(&node, filter, subscribers, "10MB");
 }
 
 /// Expects `filter` to be the only refused one until the quota is raised. Each of `subscribers` is
 /// a user of `acme`, with an offline session of the same name.
-fn fill_and_raise_tenant_quota(node: &Node, filter: &str, subscribers: &[&str]) {
+fn fill_and_raise_tenant_quota(node: &Node, filter: &str, subscribers: &[&str], new_quota: &str) {
     node.cli("tenant create acme --max-stored-bytes 1MB --yes")
         .expect_success();
     let add_and_connect = |name: &str| {
@@ -186,8 +196,10 @@ fn fill_and_raise_tenant_quota(node: &Node, filter: &str, subscribers: &[&str]) 
     });
     assert!(is_accepted("other"));
 
-    node.cli("tenant update acme --max-stored-bytes 10MB")
-        .expect_success();
+    node.cli(&format!(
+        "tenant update acme --max-stored-bytes {new_quota}"
+    ))
+    .expect_success();
     wait_until("no filter is refused", || {
         let filters = node.metric("quorate_message_log_refused_filters");
         ensure(filters == 0, filters)
