@@ -98,7 +98,7 @@ pub(crate) async fn preview(log: &LogServer, new: &SessionsConfig) -> Option<u64
     // Each limit drops the oldest messages, so their counts overlap.
     let mut messages = 0;
     if lowers_budget {
-        messages = round.enforce_budget(&sizes).await.ok()?.dropped;
+        messages = round.enforce_budget(&sizes, false).await.ok()?.dropped;
     }
     if lowers_quota {
         messages = round.enforce_quota(&sizes).await.ok()?.max(messages);
@@ -160,7 +160,7 @@ pub(crate) async fn preview_transfer(
     if was_protected {
         round.limits.unprotected = Some(session.clone());
         round.tenant_limits.retain(|id, _| *id == session.tenant());
-        let beyond_budget = round.enforce_budget(&sizes).await.ok()?.dropped;
+        let beyond_budget = round.enforce_budget(&sizes, false).await.ok()?.dropped;
         let beyond_tenant_limit = round.count_beyond_tenant_limits(&sizes).await?;
         messages = messages.max(beyond_budget).max(beyond_tenant_limit);
     }
@@ -176,6 +176,9 @@ fn has_shards(log: &LogServer) -> bool {
 struct Accountant {
     last_round: Option<LastRound>,
     urgent_until: Option<Instant>,
+    /// The tenants in which the last round refused publishes because the log was full. The alarms
+    /// do not tell that from a tenant's own limit.
+    refused_for_log: BTreeSet<TenantId>,
     failures: FailureStreak,
 }
 
@@ -242,6 +245,8 @@ struct Outcome {
     live_bytes: u64,
     /// The number of messages.
     dropped: u64,
+    /// The tenants in which publishes are refused because the log is full.
+    refused_for_log: BTreeSet<TenantId>,
     /// Whether another round would do nothing, unless its inputs change.
     is_final: bool,
 }
@@ -288,11 +293,14 @@ impl Accountant {
         let mut outcome = Outcome {
             live_bytes: stored_bytes,
             dropped: 0,
+            refused_for_log: BTreeSet::new(),
             is_final: true,
         };
         if may_change_alarms {
-            outcome = round.enforce_budget(&inputs.sizes).await?;
+            let was_refusing = is_refusing_for_log(&round.alarms, &self.refused_for_log);
+            outcome = round.enforce_budget(&inputs.sizes, was_refusing).await?;
         }
+        self.refused_for_log = outcome.refused_for_log;
         if has_quota {
             outcome.is_final &= round.enforce_quota(&inputs.sizes).await? == 0;
         }
@@ -507,14 +515,19 @@ impl<'a> Round<'a> {
     }
 
     /// Keeps the needed messages of the fullest core within the budget. Sets all alarms, including
-    /// those of the tenants' limits.
-    async fn enforce_budget(&self, sizes: &[ShardSize]) -> Result<Outcome, RetentionError> {
+    /// those of the tenants' limits. `was_refusing` affects only the alarms.
+    async fn enforce_budget(
+        &self,
+        sizes: &[ShardSize],
+        was_refusing: bool,
+    ) -> Result<Outcome, RetentionError> {
         let budget = self.limits.budget;
         let until = self.counted_until();
         let surveys = self.survey(sizes, until, None).await?;
         let (shards, live_bytes) = self.fullest(|shard| surveys[shard].live_bytes);
         let holders = fair_share::merge(shards.iter().map(|shard| &surveys[usize::from(*shard)]));
-        let mut alarms = self.alarms_for(&holders, live_bytes);
+        let mut alarms = self.alarms_for(&holders, live_bytes, was_refusing);
+        let refused_for_log = refused_tenants(&alarms);
         alarms.extend(self.tenant_refusals(&surveys));
 
         let (unprotected, protected_bytes) = self.split(holders, live_bytes);
@@ -554,20 +567,20 @@ impl<'a> Round<'a> {
         Ok(Outcome {
             live_bytes,
             dropped,
+            refused_for_log,
             is_final: is_settled && cuts.is_empty() && !is_refusing,
         })
     }
 
     /// The alarms that name the largest of `holders`, and that refuse the messages of the protected
     /// consumers among them.
-    fn alarms_for(&self, holders: &[HolderUsage], live_bytes: u64) -> BTreeSet<LogAlarm> {
+    fn alarms_for(
+        &self,
+        holders: &[HolderUsage],
+        live_bytes: u64,
+        was_refusing: bool,
+    ) -> BTreeSet<LogAlarm> {
         let budget = self.limits.budget;
-        // A refusal at a tenant's own limit must not lower the threshold for everyone else.
-        let tenant_budgets = self.tenant_budgets();
-        let was_refusing = self.alarms.iter().any(|alarm| match alarm {
-            LogAlarm::RefusedFilter(filter) => !tenant_budgets.contains_key(&filter.tenant()),
-            _ => false,
-        });
         let excess = budget.refusal().excess(live_bytes, was_refusing);
         let refused = self.protected_cuts(holders, live_bytes, excess);
         let mut alarms = self.refusals(&refused);
@@ -592,12 +605,7 @@ impl<'a> Round<'a> {
         if budgets.is_empty() {
             return BTreeSet::new();
         }
-        let mut refusing = BTreeSet::new();
-        for alarm in &self.alarms {
-            if let LogAlarm::RefusedFilter(filter) = alarm {
-                refusing.insert(filter.tenant());
-            }
-        }
+        let refusing = refused_tenants(&self.alarms);
         let holders = fair_share::merge(surveys.iter());
         let mut refused = Vec::new();
         for holder in &holders {
@@ -737,6 +745,7 @@ impl<'a> Round<'a> {
         Ok(Outcome {
             live_bytes: surveys.iter().map(|survey| survey.live_bytes).sum(),
             dropped,
+            refused_for_log: BTreeSet::new(),
             is_final: is_settled && payers.is_empty(),
         })
     }
@@ -924,6 +933,24 @@ const fn is_refusal(alarm: &LogAlarm) -> bool {
     matches!(alarm, LogAlarm::RefusedFilter(_))
 }
 
+fn refused_tenants(alarms: &BTreeSet<LogAlarm>) -> BTreeSet<TenantId> {
+    let mut tenants = BTreeSet::new();
+    for alarm in alarms {
+        if let LogAlarm::RefusedFilter(filter) = alarm {
+            tenants.insert(filter.tenant());
+        }
+    }
+    tenants
+}
+
+/// Whether one of `alarms` is known to refuse publishes because the log is full. A refusal at a
+/// tenant's own limit must not lower the threshold for everyone else. A new leader knows the cause
+/// only in the default tenant, which has no such limit.
+fn is_refusing_for_log(alarms: &BTreeSet<LogAlarm>, refused_for_log: &BTreeSet<TenantId>) -> bool {
+    let mut tenants = refused_tenants(alarms).into_iter();
+    tenants.any(|tenant| tenant.is_default() || refused_for_log.contains(&tenant))
+}
+
 fn log_alarm(alarm: &LogAlarm) {
     let LogAlarm::LargeBacklog(backlog) = alarm else {
         return;
@@ -943,4 +970,27 @@ fn log_alarm(alarm: &LogAlarm) {
         user = backlog.user.as_ref().map(UserName::as_str),
         "{text}"
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_refusal_for_the_log_lowers_its_threshold() {
+        let refusal_in = |tenant: TenantId| {
+            let filter = TopicFilter::in_tenant(tenant, "orders").unwrap();
+            BTreeSet::from([LogAlarm::RefusedFilter(filter)])
+        };
+        let [acme, globex] = [1, 2].map(TenantId::new);
+        let for_log = BTreeSet::from([acme]);
+        assert!(is_refusing_for_log(&refusal_in(acme), &for_log));
+        assert!(!is_refusing_for_log(&refusal_in(globex), &for_log));
+        assert!(!is_refusing_for_log(&BTreeSet::new(), &for_log));
+
+        let after_election = BTreeSet::new();
+        let default_refusal = refusal_in(TenantId::DEFAULT);
+        assert!(is_refusing_for_log(&default_refusal, &after_election));
+        assert!(!is_refusing_for_log(&refusal_in(acme), &after_election));
+    }
 }
