@@ -120,6 +120,11 @@ fn group_is_protected_by_a_member_that_did_not_create_it() {
 }
 
 #[test]
+fn group_is_protected_by_a_member_that_a_prefix_selects() {
+    assert_refused_at_tenant_quota("user:acme:bill*", "$share/g/orders", &["old", "billing"]);
+}
+
+#[test]
 #[ignore = "slow: run by .ci/full slow-processes"]
 fn end_of_a_refusal_in_a_tenant_starts_none_for_others() {
     assert_new_quota_refuses_no_others("10MB");
