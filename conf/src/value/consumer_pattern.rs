@@ -61,6 +61,15 @@ impl ConsumerPattern {
             _ => None,
         }
     }
+
+    /// The tenant and the start of the plain names, if this pattern selects users by prefix.
+    pub fn user_prefix(&self, tenants: &Tenants) -> Option<(TenantId, &str)> {
+        let Self::User(login) = self else {
+            return None;
+        };
+        let (tenant, name) = tenants.split_login(login);
+        Some((tenant, name.strip_suffix('*')?))
+    }
 }
 
 impl FromStr for ConsumerPattern {

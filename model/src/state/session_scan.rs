@@ -123,6 +123,18 @@ impl SessionsSnapshot {
         self.clients.sessions_of(user)
     }
 
+    /// The client IDs of the sessions of the tenant's users whose plain names start with `prefix`.
+    /// Visits no other session.
+    pub fn clients_by_user_prefix(
+        &self,
+        tenant: TenantId,
+        prefix: &str,
+    ) -> impl Iterator<Item = ClientId> + use<'_> {
+        let stored = tenant.qualify(prefix).into_owned();
+        let ranges = tenant.ranges().into_iter();
+        ranges.flat_map(move |range| self.clients.sessions_by_user_prefix(range, stored.clone()))
+    }
+
     /// The logged groups of which the session is a persistent member.
     pub fn groups_of(&self, client: &ClientId) -> Vec<TopicFilter> {
         let subscriptions = self.clients.subscriptions(client);

@@ -44,7 +44,7 @@ const PAUSE_FACTOR: u32 = 20;
 const URGENT_TIME: Duration = Duration::from_millis(2 * SETTLING_MS);
 /// How many holders are named for each reason: that they are large, are refused, or pay.
 const MAX_NAMED_HOLDERS: usize = 10;
-/// How many sessions of a protected user a round searches for the groups that they are in.
+/// How many sessions of a `user:` pattern a round searches for the groups that they are in.
 const MAX_SEARCHED_SESSIONS: usize = 10_000;
 /// These limit the size of a query, of its response and of a command.
 const READERS_PER_QUERY: usize = 1_024;
@@ -425,10 +425,16 @@ impl<'a> Round<'a> {
     fn joined_groups(&self) -> &BTreeSet<TopicFilter> {
         self.joined_groups.get_or_init(|| {
             let mut groups = BTreeSet::new();
-            let patterns = self.limits.protected.iter();
-            for user in patterns.filter_map(|pattern| pattern.exact_user(&self.tenants)) {
-                for client in self.sessions.clients_of(&user).take(MAX_SEARCHED_SESSIONS) {
-                    groups.extend(self.sessions.groups_of(&client));
+            for pattern in &self.limits.protected {
+                if let Some(user) = pattern.exact_user(&self.tenants) {
+                    for client in self.sessions.clients_of(&user).take(MAX_SEARCHED_SESSIONS) {
+                        groups.extend(self.sessions.groups_of(&client));
+                    }
+                } else if let Some((tenant, prefix)) = pattern.user_prefix(&self.tenants) {
+                    let clients = self.sessions.clients_by_user_prefix(tenant, prefix);
+                    for client in clients.take(MAX_SEARCHED_SESSIONS) {
+                        groups.extend(self.sessions.groups_of(&client));
+                    }
                 }
             }
             groups

@@ -357,6 +357,26 @@ impl ClientTable {
         })
     }
 
+    /// The sessions of the users in `range` whose stored names start with `prefix`.
+    pub(in crate::state) fn sessions_by_user_prefix(
+        &self,
+        range: NameRange,
+        prefix: String,
+    ) -> impl Iterator<Item = ClientId> + use<'_> {
+        let from = prefix.as_str().max(range.start.as_str()).to_owned();
+        let index = self.index(Index::User);
+        index.map().scan(from.as_bytes(), move |key, _| {
+            let end = well_formed(key.iter().position(|byte| *byte == TERMINATOR));
+            let user = &key[..end];
+            if !user.starts_with(prefix.as_bytes()) || !range.extends_to(user) {
+                return None;
+            }
+            let mut input = Reader::new(&key[end + 1..]);
+            let _since: u64 = well_formed(input.fixed());
+            Some(well_formed(rows::decode_id(input.remaining())))
+        })
+    }
+
     /// The sessions that read `filter` from the log, each with its subscription's `since`.
     pub(in crate::state) fn readers(
         &self,

@@ -227,6 +227,35 @@ fn tenant_has_few_rules_with_regular_expressions() {
 }
 
 #[test]
+fn user_prefix_finds_the_sessions_of_one_tenant() {
+    let mut cluster = cluster_at(4);
+    let first = cluster.create_tenant("first");
+    let second = cluster.create_tenant("second");
+    // The default tenant's names sort on both sides of the others'.
+    let names = ["!a", "bill", "billing", "shop"];
+    let tenants = [TenantId::DEFAULT, first, second];
+    for tenant in tenants {
+        for name in names {
+            let request = SessionRequest {
+                user: Some(UserName::in_tenant(tenant, name).unwrap()),
+                ..session(None, 60)
+            };
+            let client = ClientId::in_tenant(tenant, name).unwrap();
+            cluster.run(Command::ClaimSession { client, request });
+        }
+    }
+    let sessions = cluster.state.sessions_snapshot();
+    for tenant in tenants {
+        for prefix in ["", "!", "$", "bill", "billi", "c"] {
+            let matching = names.into_iter().filter(|name| name.starts_with(prefix));
+            let expected = matching.map(|name| ClientId::in_tenant(tenant, name).unwrap());
+            let found = Vec::from_iter(sessions.clients_by_user_prefix(tenant, prefix));
+            assert_eq!(found, Vec::from_iter(expected), "{prefix:?}");
+        }
+    }
+}
+
+#[test]
 fn client_list_and_its_total_cover_one_tenant() {
     let mut cluster = cluster_at(4);
     let first = cluster.create_tenant("first");
