@@ -4,7 +4,8 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
-use crate::support::client::{connect_v5, message};
+use crate::support::assertions::{EXIT_USAGE, assert_contains};
+use crate::support::client::{Client, connect_v5, message};
 use crate::support::cluster::Cluster;
 use crate::support::command::{quorate, run_to_exit};
 use crate::support::load::reserve_nodes;
@@ -115,6 +116,33 @@ fn protected_session_of_a_tenant_is_refused_at_its_quota() {
 }
 
 #[test]
+fn end_of_a_protection_asks_if_the_tenant_exceeds_its_quota() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(directory.path(), "one", Vec::new());
+    node.cli("tenant create acme").expect_success();
+    node.cli("config set sessions.refuse_when_full client:acme:billing")
+        .expect_success();
+    let mut subscriber = add_and_connect(&node, "billing");
+    subscriber.subscribe_to("orders", QoS::AtLeastOnce);
+    subscriber.disconnect();
+    let mut publisher = add_and_connect(&node, "shop");
+    let payload = incompressible_payload();
+    for _ in 0..5 {
+        publisher.publish(&message("orders", QoS::AtLeastOnce, &payload));
+    }
+    node.cli("tenant update acme --max-stored-bytes 1MB --yes")
+        .expect_success();
+    wait_until("the filter is refused", || {
+        let filters = node.metric("quorate_message_log_refused_filters");
+        ensure(filters == 1, filters)
+    });
+
+    let output = node.cli("config set sessions.refuse_when_full client:other");
+    assert_contains(output.expect_failure(EXIT_USAGE), "limits discard about");
+    assert_eq!(node.metric("quorate_message_log_dropped_total"), 0);
+}
+
+#[test]
 fn group_is_protected_by_a_member_that_did_not_create_it() {
     assert_refused_at_tenant_quota("user:acme:billing", "$share/g/orders", &["old", "billing"]);
 }
@@ -158,30 +186,32 @@ fn assert_refused_at_tenant_quota(pattern: &str, filter: &str, subscribers: &[&s
     fill_and_raise_tenant_quota(&node, filter, subscribers, "10MB");
 }
 
+/// Adds a user to `acme`, and connects with a persistent session of the same name.
+fn add_and_connect(node: &Node, name: &str) -> Client {
+    let mut command = quorate(&["user", "add", name, "--password-stdin", "--tenant", "acme"]);
+    command.arg("--dir").arg(&node.dir);
+    run_to_exit(command, "secret").expect_success();
+    let login = format!("acme:{name}");
+    let connect = Connect {
+        session_expiry_s: Some(3_600),
+        user_name: Some(&login),
+        password: Some(b"secret"),
+        ..Connect::new(Version::V5, name)
+    };
+    connect_with(node.mqtt_address(), &connect)
+}
+
 /// Expects `filter` to be the only refused one until the quota is raised. Each of `subscribers` is
 /// a user of `acme`, with an offline session of the same name.
 fn fill_and_raise_tenant_quota(node: &Node, filter: &str, subscribers: &[&str], new_quota: &str) {
     node.cli("tenant create acme --max-stored-bytes 1MB --yes")
         .expect_success();
-    let add_and_connect = |name: &str| {
-        let mut command = quorate(&["user", "add", name, "--password-stdin", "--tenant", "acme"]);
-        command.arg("--dir").arg(&node.dir);
-        run_to_exit(command, "secret").expect_success();
-        let login = format!("acme:{name}");
-        let connect = Connect {
-            session_expiry_s: Some(3_600),
-            user_name: Some(&login),
-            password: Some(b"secret"),
-            ..Connect::new(Version::V5, name)
-        };
-        connect_with(node.mqtt_address(), &connect)
-    };
     for &name in subscribers {
-        let mut subscriber = add_and_connect(name);
+        let mut subscriber = add_and_connect(node, name);
         subscriber.subscribe_to(filter, QoS::AtLeastOnce);
         subscriber.disconnect();
     }
-    let mut publisher = add_and_connect("shop");
+    let mut publisher = add_and_connect(node, "shop");
     let payload = incompressible_payload();
     let mut is_accepted = |topic: &str| {
         publisher.send_publish(&message(topic, QoS::AtLeastOnce, &payload));
