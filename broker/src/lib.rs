@@ -41,7 +41,7 @@ mod util;
 pub use cluster::{Peers, ServingLease};
 pub use config::{BrokerConfig, Slices};
 pub use internode::control_plane::{
-    Committed, ControlPlane, MAX_VISIBILITY_WAIT, ProposalCallback, Unavailable,
+    Committed, ControlPlane, MAX_VISIBILITY_WAIT, ProposalCallback, Unavailable, UnavailableCause,
 };
 pub use internode::log_driver::{LogCall, LogCallback, LogDriver};
 pub use internode::peers::LinkFault;

@@ -65,5 +65,23 @@ pub struct Committed {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("cluster request failed: {reason}")]
 pub struct Unavailable {
+    pub cause: UnavailableCause,
     pub reason: String,
+}
+
+/// The causes of [`Unavailable`] that callers tell apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UnavailableCause {
+    /// A command needs a newer cluster version. Nothing was committed.
+    NotFinalized,
+    Other,
+}
+
+impl Unavailable {
+    pub fn other(reason: impl ToString) -> Self {
+        Self {
+            cause: UnavailableCause::Other,
+            reason: reason.to_string(),
+        }
+    }
 }

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use quorate_admin::api::{AccessSource, Code, Problem, Secret};
 use quorate_auth::password;
-use quorate_broker::Unavailable;
-use quorate_core::ProposeError;
+use quorate_broker::{Unavailable, UnavailableCause};
 use quorate_model::access::command::{AccessCommand, Edit};
 use quorate_model::access::{ManagedBy, PasswordHash, Policy};
 use quorate_model::cluster::member::Member;
@@ -19,7 +18,6 @@ use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
 use quorate_model::tenant::is_qualified;
 use quorate_model::text::TextError;
-use quorate_model::version::NEWEST;
 use quorate_wiring::OUTAGE_VALIDITY;
 
 use super::caller::Caller;
@@ -70,13 +68,11 @@ pub(super) fn try_again(error: impl ToString) -> Problem {
     Problem::new(Code::TryAgain, error.to_string()).with_hint(LEADER_HINT)
 }
 
-/// `Unavailable` has only the text of its cause, so that is identified by comparing messages.
 pub(super) fn from_failed_proposal(error: Unavailable) -> Problem {
-    let not_finalized = ProposeError::NotFinalized { required: NEWEST };
-    if error.reason == not_finalized.to_string() {
-        return Problem::new(Code::NotAllowed, error.reason);
+    match error.cause {
+        UnavailableCause::NotFinalized => Problem::new(Code::NotAllowed, error.reason),
+        UnavailableCause::Other => try_again(error),
     }
-    try_again(error)
 }
 
 /// Commits `edit` with its audit entry, and waits until it holds on every serving node. Also

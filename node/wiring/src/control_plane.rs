@@ -5,7 +5,9 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use quorate_broker::{Committed, ControlPlane, LogDriver, MAX_VISIBILITY_WAIT, ProposalCallback};
+use quorate_broker::{
+    Committed, ControlPlane, LogDriver, MAX_VISIBILITY_WAIT, ProposalCallback, Unavailable,
+};
 use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::state::command::Command;
 use quorate_model::state::command_size::command_bytes;
@@ -13,7 +15,7 @@ use quorate_model::state::view::ClusterView;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
-use crate::handle::{ClusterHandle, unavailable};
+use crate::handle::ClusterHandle;
 use crate::log_driver::ClusterLogDriver;
 
 /// Proposals that may queue behind the one in flight. Each broker thread submits only a few at a
@@ -61,7 +63,7 @@ impl ControlPlane for ClusterControlPlane {
             mpsc::error::TrySendError::Closed(_) => "the node is shutting down",
         };
         let (_, callback) = error.into_inner();
-        callback(Err(unavailable(reason)));
+        callback(Err(Unavailable::other(reason)));
     }
 
     fn view(&self, read: &mut dyn FnMut(&ClusterView)) {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use quorate_broker::{Committed, Unavailable};
-use quorate_core::CoreNode;
+use quorate_broker::{Committed, Unavailable, UnavailableCause};
+use quorate_core::{CoreNode, ProposeError};
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
@@ -80,10 +80,11 @@ impl ClusterHandle {
         let replies = match self {
             Self::Core(node) => {
                 let core = node.core();
-                let core = core.ok_or_else(|| unavailable("this node is not in a cluster"))?;
-                core.propose_many(commands).await.map_err(unavailable)
+                let core =
+                    core.ok_or_else(|| Unavailable::other("this node is not in a cluster"))?;
+                core.propose_many(commands).await.map_err(from_core)
             }
-            Self::Replicant(node) => node.propose(commands).await.map_err(unavailable),
+            Self::Replicant(node) => node.propose(commands).await.map_err(Unavailable::other),
         };
         replies.map(committed)
     }
@@ -315,9 +316,15 @@ impl ClusterHandle {
     }
 }
 
-pub(crate) fn unavailable(reason: impl ToString) -> Unavailable {
+fn from_core(error: ProposeError) -> Unavailable {
+    let cause = if matches!(error, ProposeError::NotFinalized { .. }) {
+        UnavailableCause::NotFinalized
+    } else {
+        UnavailableCause::Other
+    };
     Unavailable {
-        reason: reason.to_string(),
+        cause,
+        reason: error.to_string(),
     }
 }
 
@@ -329,6 +336,14 @@ fn committed(Replies { revision, replies }: Replies) -> Committed {
 mod tests {
     use super::Diagnosis::{Ambiguous, Isolated, Outage};
     use super::*;
+
+    #[test]
+    fn unfinalized_upgrade_is_told_from_other_failures() {
+        let not_finalized = from_core(ProposeError::NotFinalized { required: 4 });
+        assert_eq!(not_finalized.cause, UnavailableCause::NotFinalized);
+        let timed_out = from_core(ProposeError::Timeout);
+        assert_eq!(timed_out.cause, UnavailableCause::Other);
+    }
 
     #[test]
     fn outage_is_told_from_isolation() {

@@ -292,8 +292,8 @@ impl LocalControlPlane {
     /// broker.
     pub(crate) fn fail_next(&self) {
         let (_, done) = self.pop_pending();
-        let reason = "proposal dropped by the test".to_owned();
-        done(Err(Unavailable { reason }));
+        let reason = "proposal dropped by the test";
+        done(Err(Unavailable::other(reason)));
     }
 
     /// Rejects the oldest queued proposal, which must be a claim of ownership of a client ID, as if
@@ -427,8 +427,8 @@ impl ControlPlane for LocalControlPlane {
     fn propose(&self, commands: Vec<Command>, done: ProposalCallback) {
         self.proposal_count.fetch_add(1, Ordering::SeqCst);
         if self.is_unavailable.load(Ordering::SeqCst) {
-            let reason = "cluster made unavailable by the test".to_owned();
-            return done(Err(Unavailable { reason }));
+            let reason = "cluster made unavailable by the test";
+            return done(Err(Unavailable::other(reason)));
         }
         if let Some(paused_queue) = self.paused_queue.lock().unwrap().as_mut() {
             return paused_queue.push_back((commands, done));
