@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::ffi::CStr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{ptr, slice};
@@ -43,6 +44,15 @@ pub(super) struct Batch {
     /// Set while a partition waits for a damaged batch.
     pub(super) outage: Option<Unavailable>,
     bytes: usize,
+}
+
+/// How a record compares with the position from which the connection has started.
+enum Arrival {
+    New,
+    /// It precedes that position, and was fetched only to verify it.
+    Repeated,
+    /// The source had read another record there, so it continues at this position.
+    Mismatch(PartitionPosition),
 }
 
 pub(super) struct Reader {
@@ -154,6 +164,22 @@ impl Reader {
         self.offsets.get(&partition).copied()
     }
 
+    /// The offsets before `start` that the consumer has not passed.
+    fn lost(&self, partition: i32, start: i64) -> Option<Range<i64>> {
+        let unread = self.unread(partition)?;
+        self.consumed.lost(partition, unread, start)
+    }
+
+    /// Moves the position to `start`, before which Kafka has no record that could verify it.
+    fn continue_at(&mut self, partition: i32, start: i64) -> PartitionPosition {
+        self.unverified.lock().remove(&partition);
+        self.offsets.insert(partition, start);
+        PartitionPosition {
+            offset: start,
+            checksum: None,
+        }
+    }
+
     /// Reports the unread offsets before `start`, if any, and moves the position past them.
     fn add_loss(
         &mut self,
@@ -162,22 +188,14 @@ impl Reader {
         start: i64,
         batch: &mut Batch,
     ) {
-        let Some(unread) = self.unread(partition) else {
-            return;
-        };
-        let Some(lost) = self.consumed.lost(partition, unread, start) else {
+        let Some(lost) = self.lost(partition, start) else {
             return;
         };
         let incoming = self.decoder.lost(partition, lost);
         if let Incoming::Lost { reason, .. } = &incoming {
             consumer.context().warn("RETENTION", reason);
         }
-        self.unverified.lock().remove(&partition);
-        self.offsets.insert(partition, start);
-        let position = PartitionPosition {
-            offset: start,
-            checksum: None,
-        };
+        let position = self.continue_at(partition, start);
         batch.messages.push(incoming);
         batch.progress.push((partition as usize, position));
     }
@@ -228,32 +246,31 @@ impl Reader {
         self.check_sequence(consumer, record, batch);
         let partition = record.partition();
         let unreadable = unreadable_batch(record);
-        let mut position = PartitionPosition {
+        let position = PartitionPosition {
             offset: record.offset().saturating_add(1),
             checksum: unreadable
                 .is_none()
                 .then(|| checksum(record.key(), record.payload())),
         };
-        self.offsets.insert(partition, position.offset);
         self.damaged.on_record(partition);
-        let stored = self.unverified.lock().remove(&partition);
-        if let Some(stored) = stored.filter(|stored| stored.offset == position.offset) {
-            let checksums = stored.checksum.zip(position.checksum);
-            if checksums.is_some_and(|(expected, actual)| expected != actual) {
+        let start = || log_start(consumer, record.topic(), partition);
+        match self.advance(partition, position, start) {
+            Arrival::New => {}
+            Arrival::Repeated => {
+                batch.verified.push((partition as usize, position));
+                return Ok(());
+            }
+            Arrival::Mismatch(earliest) => {
                 let topic = record.topic();
                 tracing::warn!(
                     topic,
                     partition,
                     "Kafka has other records than a source has read; continuing with the earliest"
                 );
-                // The offsets before this one would otherwise be reported as lost.
-                position.offset = log_start(consumer, topic, partition).unwrap_or(0);
-                position.checksum = None;
-                self.offsets.insert(partition, position.offset);
                 consumer.seek(topic, partition, Offset::Beginning, LOOKUP_TIMEOUT)?;
+                batch.verified.push((partition as usize, earliest));
+                return Ok(());
             }
-            batch.verified.push((partition as usize, position));
-            return Ok(());
         }
         let incoming = self.convert(record, unreadable);
         if let Incoming::Message(message) | Incoming::Invalid { message, .. } = &incoming {
@@ -262,6 +279,26 @@ impl Reader {
         batch.messages.push(incoming);
         batch.progress.push((partition as usize, position));
         Ok(())
+    }
+
+    /// Takes the `position` after a record. `start` yields the log start offset.
+    fn advance(
+        &mut self,
+        partition: i32,
+        position: PartitionPosition,
+        start: impl FnOnce() -> Option<i64>,
+    ) -> Arrival {
+        self.offsets.insert(partition, position.offset);
+        let stored = self.unverified.lock().remove(&partition);
+        let Some(stored) = stored.filter(|stored| stored.offset == position.offset) else {
+            return Arrival::New;
+        };
+        let checksums = stored.checksum.zip(position.checksum);
+        if checksums.is_none_or(|(expected, actual)| expected == actual) {
+            return Arrival::Repeated;
+        }
+        // From 0, the offsets before the log start would be reported as lost.
+        Arrival::Mismatch(self.continue_at(partition, start().unwrap_or(0)))
     }
 
     fn convert(&self, record: &BorrowedMessage<'_>, unreadable: Option<&str>) -> Incoming {
@@ -317,4 +354,45 @@ fn headers(record: &BorrowedMessage<'_>) -> Option<Headers> {
         headers.insert(property_text(name.to_bytes()), value);
     }
     Some(headers)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::object::{ConnectorSpec, Options};
+
+    use super::*;
+    use crate::settings::{Context, Settings};
+
+    /// Partition 0 starts at `stored`.
+    fn reader(stored: PartitionPosition) -> Reader {
+        let spec = ConnectorSpec {
+            url: String::from("kafka://localhost:9092/t"),
+            ..ConnectorSpec::default()
+        };
+        let settings = Settings::new(&spec, &Options::default(), &[], Context::offline()).unwrap();
+        let decoder = Decoder::new(&settings).unwrap();
+        let unverified = Unverified::default();
+        unverified.lock().insert(0, stored);
+        let (sender, _) = mpsc::channel(1);
+        Reader::new(String::from("t"), decoder, unverified, sender)
+    }
+
+    fn position(offset: i64, checksum: u32) -> PartitionPosition {
+        PartitionPosition {
+            offset,
+            checksum: Some(checksum),
+        }
+    }
+
+    #[test]
+    fn rewind_after_a_checksum_mismatch_reports_no_loss() {
+        let mut reader = reader(position(9, 1));
+        let Arrival::Mismatch(earliest) = reader.advance(0, position(9, 2), || Some(5)) else {
+            panic!("the mismatch was not noticed");
+        };
+        assert_eq!(reader.lost(0, 5), None);
+        assert_eq!(reader.lost(0, 7), Some(5..7));
+        // The next connection starts from this.
+        assert_eq!((earliest.offset, earliest.checksum), (5, None));
+    }
 }
