@@ -786,6 +786,32 @@ def test_deleting_records_that_were_read_is_no_loss(rig, kafka):
     rig.assert_dead_letters(source)
 
 
+def test_marker_deleted_under_a_running_source_is_no_loss_after_a_restart(rig, kafka):
+    def committed():
+        [found] = consumer.committed([TopicPartition(rig.name, 0)], TIMEOUT_SECONDS)
+        return found.offset
+
+    subscriber = rig.subscriber(rig.name)
+    source = rig.source(create_topic(rig, kafka))
+    consumer = Consumer(kafka.client_config | {"group.id": f"quorate-{source.name}"})
+    rig.cleanup.callback(consumer.close)
+    transact(rig, kafka, (["read"], True))
+    source.wait_until("has read the record", lambda: committed() == 1)
+    # Nothing shows that the source has passed the marker, which it checks every second.
+    time.sleep(3)
+    delete_records(rig, kafka, before=2)
+    source.wait_until("is past the marker", lambda: committed() == 2)
+    source.run("pause")
+    source.wait_for_worker(state="paused")
+    source.run("resume")
+    produce(rig, kafka, ["end"])
+    assert subscriber.receive_until(b"end") == [b"read"]
+    # The source acknowledges a batch, with its dead letters, before it takes the next.
+    produce(rig, kafka, ["next"])
+    assert subscriber.receive_until(b"next") == []
+    rig.assert_dead_letters(source)
+
+
 def test_source_asks_before_it_forgets_its_offsets(rig, kafka):
     subscriber = rig.subscriber(rig.name)
     source = rig.source(create_topic(rig, kafka))
