@@ -149,11 +149,29 @@ impl Reader {
                 continue;
             };
             self.add_loss(consumer, partition, start, batch);
+            self.skip_deleted_markers(partition, start, batch);
             if let Offset::Offset(offset) = position.offset() {
                 self.consumed.set(partition, offset);
             }
         }
         Ok(())
+    }
+
+    /// Moves the position past the deleted markers and aborted records that the consumer has passed,
+    /// because the next connection could not tell them from lost records. Doing so before they are
+    /// deleted would give up the checksum, which reveals a rewritten log.
+    fn skip_deleted_markers(&mut self, partition: i32, start: i64, batch: &mut Batch) {
+        let is_behind = self.unread(partition).is_some_and(|unread| unread < start);
+        if !is_behind || self.lost(partition, start).is_some() {
+            return;
+        }
+        // The new position applies at once, so it must not pass an unacknowledged message.
+        let number = partition as usize;
+        if batch.progress.iter().any(|(other, _)| *other == number) {
+            return;
+        }
+        let position = self.continue_at(partition, start);
+        batch.verified.push((number, position));
     }
 
     /// The first offset that has not been read.
@@ -364,7 +382,7 @@ mod tests {
     use crate::settings::{Context, Settings};
 
     /// Partition 0 starts at `stored`.
-    fn reader(stored: PartitionPosition) -> Reader {
+    fn reader_at(stored: PartitionPosition) -> Reader {
         let spec = ConnectorSpec {
             url: String::from("kafka://localhost:9092/t"),
             ..ConnectorSpec::default()
@@ -386,7 +404,7 @@ mod tests {
 
     #[test]
     fn rewind_after_a_checksum_mismatch_reports_no_loss() {
-        let mut reader = reader(position(9, 1));
+        let mut reader = reader_at(position(9, 1));
         let Arrival::Mismatch(earliest) = reader.advance(0, position(9, 2), || Some(5)) else {
             panic!("the mismatch was not noticed");
         };
@@ -394,5 +412,28 @@ mod tests {
         assert_eq!(reader.lost(0, 7), Some(5..7));
         // The next connection starts from this.
         assert_eq!((earliest.offset, earliest.checksum), (5, None));
+    }
+
+    #[test]
+    fn position_passes_markers_only_once_they_are_consumed_and_deleted() {
+        let mut reader = reader_at(position(5, 1));
+        let mut batch = Batch::default();
+        // Offset 5 is a marker.
+        reader.consumed.set(0, 6);
+        reader.skip_deleted_markers(0, 5, &mut batch);
+        assert!(batch.verified.is_empty(), "the marker still exists");
+        reader.skip_deleted_markers(0, 7, &mut batch);
+        assert!(batch.verified.is_empty(), "offset 6 is lost");
+        batch.progress.push((0, position(5, 1)));
+        reader.skip_deleted_markers(0, 6, &mut batch);
+        assert!(batch.verified.is_empty(), "a message is unacknowledged");
+
+        batch.progress.clear();
+        reader.skip_deleted_markers(0, 6, &mut batch);
+        let [(0, stored)] = batch.verified[..] else {
+            panic!("the position has not moved");
+        };
+        assert_eq!((stored.offset, stored.checksum), (6, None));
+        assert_eq!(reader_at(stored).lost(0, 6), None);
     }
 }

@@ -302,6 +302,8 @@ impl Source for KafkaSource {
             let batch = self.next_batch().await?;
             for (partition, position) in batch.verified {
                 self.position.partitions[partition] = position;
+                self.commit_due
+                    .get_or_insert(Instant::now() + COMMIT_INTERVAL);
             }
             for (partition, _) in &batch.progress {
                 self.monitor.on_record(*partition);
