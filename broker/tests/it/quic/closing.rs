@@ -126,29 +126,63 @@ fn drain_closes_all_connections_gracefully() {
     drain_thread.join().unwrap();
 }
 
-/// The client migrates to a second loopback address, which only Linux has by default.
+/// The clients migrate to a second loopback address, which only Linux has by default.
 #[cfg(target_os = "linux")]
-#[test]
-fn ban_disconnects_a_client_that_has_migrated_to_its_address() {
+mod migration {
     use quorate_model::cluster::ban::Ban;
     use quorate_model::state::command::Command;
 
+    use super::*;
     use crate::support::tenants::ban_subject;
 
-    let fixture = QuicFixture::start();
-    let (_other, mut spared) = fixture.client(Version::V5, "staying");
-    let (connection, mut control) = fixture.client(Version::V5, "moving");
-    connection.migrate_to([127, 0, 0, 9].into());
-    control.expect_nothing_pending();
-    fixture.broker.control_plane.commit(Command::Ban {
-        subject: ban_subject("address:127.0.0.9"),
-        ban: Ban {
-            reason: String::new(),
-            until: None,
-        },
-    });
-    control.expect_disconnect(ReasonCode::AdministrativeAction);
-    spared.expect_nothing_pending();
+    fn ban(fixture: &QuicFixture, subject: &str) {
+        fixture.broker.control_plane.commit(Command::Ban {
+            subject: ban_subject(subject),
+            ban: Ban {
+                reason: String::new(),
+                until: None,
+            },
+        });
+    }
+
+    #[test]
+    fn ban_disconnects_a_client_that_has_migrated_to_its_address() {
+        let fixture = QuicFixture::start();
+        let (_other, mut spared) = fixture.client(Version::V5, "staying");
+        let (connection, mut control) = fixture.client(Version::V5, "moving");
+        connection.migrate_to([127, 0, 0, 9].into());
+        control.expect_nothing_pending();
+        ban(&fixture, "address:127.0.0.9");
+        control.expect_disconnect(ReasonCode::AdministrativeAction);
+        spared.expect_nothing_pending();
+    }
+
+    #[test]
+    fn client_that_migrates_to_a_banned_address_is_disconnected() {
+        let fixture = QuicFixture::start();
+        ban(&fixture, "address:127.0.0.9");
+        let (other, mut spared) = fixture.client(Version::V5, "allowed");
+        other.migrate_to([127, 0, 0, 8].into());
+        spared.expect_nothing_pending();
+        let (connection, mut control) = fixture.client(Version::V5, "moving");
+        // quinn announces the move with a ping.
+        connection.migrate_to([127, 0, 0, 9].into());
+        control.expect_disconnect(ReasonCode::AdministrativeAction);
+        spared.expect_nothing_pending();
+    }
+
+    #[test]
+    fn migration_before_the_first_stream_does_not_evade_a_ban() {
+        let fixture = QuicFixture::start();
+        ban(&fixture, "address:127.0.0.1");
+        let connection = fixture.open();
+        // QUIC allows no migration until the handshake is confirmed.
+        wait_until(|| connection.connection.stats().frame_rx.handshake_done > 0);
+        connection.migrate_to([127, 0, 0, 9].into());
+        let mut control = connection.client_on_new_stream(Version::V5);
+        control.send(&Packet::Connect(Connect::new(Version::V5, "moving")));
+        control.expect_refusal(ReasonCode::Banned);
+    }
 }
 
 #[test]
