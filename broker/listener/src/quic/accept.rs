@@ -2,7 +2,7 @@
 //! end of a Unix socket pair to a reactor. The bridge then runs in the connection's task.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::net::UnixStream;
 use std::pin::pin;
 use std::sync::Arc;
@@ -180,6 +180,7 @@ impl AcceptState {
         &self,
         reactor_socket: UnixStream,
         connection: &Arc<Connection>,
+        peer: SocketAddr,
         names: Option<ClientNames>,
         deadline: MonotonicTime,
     ) -> oneshot::Receiver<()> {
@@ -190,8 +191,7 @@ impl AcceptState {
             quic: Arc::downgrade(connection),
             _drop_guard: drop_guard,
         };
-        self.host
-            .adopt(socket, connection.remote_address(), deadline);
+        self.host.adopt(socket, peer, deadline);
         released
     }
 }
@@ -203,6 +203,7 @@ pub(super) async fn serve(
     mut commands: watch::Receiver<ListenerCommand>,
 ) {
     let state = Arc::clone(&handshake.state);
+    // The handshake proves this address, unlike one to which the connection may claim to migrate.
     let peer = incoming.remote_address();
     let listener = state.host.listener();
     let first_packet_timeout = listener.config().common.first_packet_timeout.get();
@@ -214,7 +215,6 @@ pub(super) async fn serve(
         let (connection, streams) = establish(incoming, &state, standing).await?;
         Ok::<_, ConnectionError>((connection, streams, standing))
     };
-    // The handshake proves this address, unlike one to which the connection may claim to migrate.
     let on_flood = || state.suspects.lock().on_flood(peer.ip(), state.host.now());
     let result = tokio::select! {
         result = timeout(first_packet_timeout, establishing) => result,
@@ -251,7 +251,8 @@ pub(super) async fn serve(
         }
     };
     let connection = Arc::new(connection);
-    let reactor_released = state.dispatch_to_reactor(reactor_socket, &connection, names, deadline);
+    let reactor_released =
+        state.dispatch_to_reactor(reactor_socket, &connection, peer, names, deadline);
     let limits = BridgeLimits {
         max_packet_bytes: state.host.max_packet_bytes(),
         hash_seed: state.host.hash_seed(),
