@@ -22,7 +22,7 @@ use crate::shared::Shared;
 use crate::state::connection::{Connection, Connections};
 use crate::state::session::{Loss, Sessions};
 use crate::state::turn::{Effect, Turn};
-use crate::util::ids::{SessionHandle, SessionKey};
+use crate::util::ids::{ConnectionKey, SessionHandle, SessionKey};
 use crate::util::{Sweep, TenantSweeps};
 
 /// Session slots that a sweep visits in one turn.
@@ -115,6 +115,24 @@ impl RevocationHandler<'_> {
         };
         self.sessions
             .disconnect(session, reason, self.connections, self.turn);
+    }
+
+    /// Disconnects a QUIC client that has moved to a banned address, and schedules the next check.
+    pub(crate) fn check_quic_address(&mut self, key: ConnectionKey) {
+        self.connections.schedule_address_check(key, self.turn);
+        let Some(session) = self.connections.session(key) else {
+            return;
+        };
+        let Some(address) = self.connections.get(key).and_then(Connection::quic_address) else {
+            return;
+        };
+        let entry = &self.sessions[session];
+        let client = entry.session.client_id();
+        let identity = entry.access.identity();
+        let has_moved = address != identity.address.to_canonical();
+        if has_moved && authorization::is_banned(self.shared, client, identity.user(), address) {
+            self.visit(session);
+        }
     }
 
     fn visit(&mut self, session: SessionKey) {

@@ -1162,6 +1162,7 @@ impl Reactor {
                 self.lifecycle_handler().abort(key);
             }
             Timer::Linger(key) => self.connections.on_linger_timer(key, self.turn.now()),
+            Timer::QuicAddress(key) => self.revocation_handler().check_quic_address(key),
             Timer::Session(session, _) => {
                 self.read_if_timed_out(session);
                 if self.sessions.disarm_timer(session, timer) {

@@ -78,6 +78,10 @@ const MAX_WILL_HOLDUP_MS: u64 = 2_000;
 /// How long a packet queue, or input that backpressure or a rate limit delays, may outlive its
 /// client. Longer than a SUBACK takes.
 const CLOSE_TIMEOUT_MS: u64 = 20_000;
+/// quinn does not report that a client has moved, so its address is polled.
+const MIN_ADDRESS_CHECK_INTERVAL_MS: u64 = 1_000;
+/// Limits those checks for each listener, so that idle connections stay cheap.
+const ADDRESS_CHECKS_PER_MS: u64 = 2;
 
 pub(crate) struct Connections {
     slots: Slab<Connection>,
@@ -310,8 +314,21 @@ impl Connections {
         self.slots.insert(connection);
         self.make_sheddable(key, turn);
         turn.set_timer(deadline, Timer::Connect(key));
+        self.schedule_address_check(key, turn);
         self.mark_dirty(key);
         has_input.then_some(key)
+    }
+
+    /// Does nothing unless the connection exists and uses QUIC.
+    pub(crate) fn schedule_address_check(&self, key: ConnectionKey, turn: &mut Turn) {
+        if let Some(connection) = self.get(key)
+            && connection.is_quic()
+        {
+            let listener = &self.listeners[usize::from(connection.listener)];
+            let round_ms = listener.connection_count() as u64 / ADDRESS_CHECKS_PER_MS;
+            let delay_ms = round_ms.max(MIN_ADDRESS_CHECK_INTERVAL_MS);
+            turn.set_timer_in(delay_ms, Timer::QuicAddress(key));
+        }
     }
 
     /// Schedules a connection that awaits its CONNECT to move to `owner`.

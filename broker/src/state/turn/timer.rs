@@ -20,6 +20,8 @@ pub(crate) enum Timer {
     Connect(ConnectionKey),
     /// Drops a closing connection whose client has not closed its side.
     Linger(ConnectionKey),
+    /// Checks whether a QUIC client has moved to a banned address.
+    QuicAddress(ConnectionKey),
     /// A session's timeout. Keys are reused but session numbers are not, so the `u32` holds the low
     /// 32 bits of the number to detect reuse. A rare collision only causes a harmless extra check.
     Session(SessionKey, u32),
