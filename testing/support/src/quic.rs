@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{ClientConfig, Connection, Endpoint, RecvStream, SendStream, TransportConfig, VarInt};
+use quinn::{
+    ClientConfig, Connecting, Connection, Endpoint, RecvStream, SendStream, TransportConfig, VarInt,
+};
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 use tokio::runtime::{Builder, Handle};
@@ -22,6 +24,7 @@ const IO_TIMEOUT: Duration = Duration::from_secs(20);
 pub struct QuicClient {
     pub connection: Connection,
     endpoint: Endpoint,
+    config: ClientConfig,
     runtime: Handle,
     /// Dropping this sender stops the thread that drives the connection.
     driver_stop: Option<oneshot::Sender<()>>,
@@ -55,7 +58,7 @@ impl QuicClient {
             Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap()
         };
         let connecting = async {
-            let connecting = endpoint.connect_with(config, address, "127.0.0.1");
+            let connecting = endpoint.connect_with(config.clone(), address, "127.0.0.1");
             connecting.unwrap().await
         };
         let connection =
@@ -63,6 +66,7 @@ impl QuicClient {
         Ok(Self {
             connection,
             endpoint,
+            config,
             runtime: handle,
             driver_stop: Some(driver_stop),
         })
@@ -106,6 +110,18 @@ impl QuicClient {
         let _runtime_guard = self.runtime.enter();
         let socket = UdpSocket::bind((address, 0)).unwrap();
         self.endpoint.rebind(socket).unwrap();
+    }
+
+    /// Starts further handshakes from this client's socket, in which it rejects the certificate.
+    /// They go on until the result is dropped.
+    pub fn start_failing_handshakes(&self, address: SocketAddr, count: usize) -> Vec<Connecting> {
+        let _runtime_guard = self.runtime.enter();
+        let start = |_| {
+            let config = self.config.clone();
+            let connecting = self.endpoint.connect_with(config, address, "wrong.invalid");
+            connecting.unwrap()
+        };
+        (0..count).map(start).collect()
     }
 
     /// Waits until the connection is closed and returns the reason.

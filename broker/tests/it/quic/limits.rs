@@ -16,7 +16,9 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use super::{QuicFixture, open_stream};
-use crate::support::{Client, SHORT_TIMEOUT, TestCa, encode_packet, message, wait_until};
+use crate::support::{
+    Client, SHORT_TIMEOUT, TEST_TIMEOUT, TestCa, encode_packet, message, wait_until,
+};
 
 #[test]
 fn connection_without_connect_times_out() {
@@ -174,6 +176,41 @@ fn connect_rate_is_limited() {
     }
     // The first 10 connections pass as a burst; the other 15 take 1.5 seconds.
     assert!(start.elapsed() >= Duration::from_millis(1400));
+}
+
+#[test]
+fn quic_attempts_from_unproved_addresses_do_not_use_up_the_connect_rate() {
+    let fixture = QuicFixture::with_listener_config(|listener| {
+        listener.max_connect_rate = Some(NonZeroU32::MIN);
+    });
+    let host = fixture.open();
+    // The host's datagrams are passed on from a socket that reads no response.
+    let [trap, forger] = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+    trap.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+    // In order of arrival, these would take 60 s.
+    let _flood = host.start_failing_handshakes(trap.local_addr().unwrap(), 60);
+    let mut buffer = [0; 2_048];
+    for _ in 0..60 {
+        let length = trap.recv(&mut buffer).unwrap();
+        forger
+            .send_to(&buffer[..length], fixture.broker.address)
+            .unwrap();
+    }
+    fixture.client(Version::V5, "bystander");
+}
+
+/// The host has a second loopback address, which only Linux has by default.
+#[cfg(target_os = "linux")]
+#[test]
+fn failing_quic_handshakes_do_not_use_up_the_connect_rate() {
+    let fixture = QuicFixture::with_listener_config(|listener| {
+        listener.max_connect_rate = NonZeroU32::new(2);
+    });
+    let (host, _control) = fixture.client(Version::V5, "host");
+    host.migrate_to([127, 0, 0, 2].into());
+    // In order of arrival, these would take 50 s.
+    let _flood = host.start_failing_handshakes(fixture.broker.address, 100);
+    fixture.client(Version::V5, "bystander");
 }
 
 #[test]

@@ -337,6 +337,31 @@ fn connections_that_close_without_sending_do_not_use_up_the_connect_rate() {
 }
 
 #[test]
+fn connections_that_end_without_a_login_do_not_use_up_the_connect_rate() {
+    let mut listener = tcp_listener();
+    listener.common.max_connect_rate = NonZeroU32::new(4);
+    let broker = TestBroker::with_listeners(vec![listener]);
+    // In order of arrival, these would take 50 s.
+    for socket in silent_flood(&broker, 200) {
+        // The first byte of a CONNECT. The broker may have closed the connection.
+        let _ = socket.send(&[0x10]);
+    }
+    connect_client(broker.address, "bystander");
+}
+
+#[test]
+fn connections_that_send_only_a_proxy_header_do_not_use_up_the_connect_rate() {
+    let mut listener = tcp_listener();
+    listener.common.proxy_protocol = true;
+    listener.common.max_connect_rate = NonZeroU32::new(4);
+    let broker = TestBroker::with_listeners(vec![listener]);
+    for _ in 0..200 {
+        drop(proxied(66).open(broker.address));
+    }
+    proxied(7).client(broker.address, "bystander");
+}
+
+#[test]
 fn silent_flood_behind_a_proxy_does_not_use_up_the_connect_rate() {
     let mut listener = tcp_listener();
     listener.common.proxy_protocol = true;
