@@ -21,6 +21,7 @@
 //! The parsers in [`proxy_protocol`] and [`websocket`] are public for fuzzers and test clients.
 
 mod addresses;
+mod churn;
 #[cfg(test)]
 mod fixture;
 mod layers;
@@ -34,6 +35,7 @@ mod token_bucket;
 pub mod websocket;
 
 pub use addresses::{AddressCounts, network};
+pub use churn::Churn;
 pub use layers::{LayerCloseReason, Layers, LayersBuilder};
 pub use listener::{Listener, ListenerError, login_reserve};
 pub use output::{Output, WriteStatus};

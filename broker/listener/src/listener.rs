@@ -18,6 +18,7 @@ use rustls_pki_types::UnixTime;
 use thiserror::Error;
 
 use crate::addresses::AddressCounts;
+use crate::churn::Churn;
 use crate::layers::{Layers, LayersBuilder, RateLimiter};
 use crate::tls::{CertificateError, ReloadableTls};
 
@@ -37,6 +38,7 @@ pub struct Listener {
     tls: Option<ReloadableTls>,
     connections: AtomicUsize,
     addresses: AddressCounts,
+    churn: Churn,
 }
 
 /// Why a listener could not be started or its certificates reloaded.
@@ -107,6 +109,7 @@ impl Listener {
         addresses.set_limit(config.common.max_connections_per_address);
         Ok(Self {
             addresses,
+            churn: Churn::default(),
             tls,
             connections: AtomicUsize::new(0),
             config: RwLock::new(Arc::new(config)),
@@ -165,6 +168,10 @@ impl Listener {
 
     pub const fn addresses(&self) -> &AddressCounts {
         &self.addresses
+    }
+
+    pub const fn churn(&self) -> &Churn {
+        &self.churn
     }
 
     pub fn connection_count(&self) -> usize {

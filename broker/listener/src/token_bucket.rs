@@ -77,6 +77,11 @@ impl TokenBucket {
         self.debt = self.debt.saturating_add(millitokens - taken);
     }
 
+    /// Forgives the debt that would take longer than `millis` to repay.
+    pub(crate) fn limit_debt(&mut self, millis: u64) {
+        self.debt = self.debt.min(millis.saturating_mul(self.rate.get()));
+    }
+
     /// As of the latest refill.
     pub const fn is_overdrawn(&self) -> bool {
         self.debt > 0

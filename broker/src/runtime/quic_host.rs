@@ -76,6 +76,11 @@ impl QuicHost for BrokerQuicHost {
                 Refusal::at_limit(RefusalCause::ConnectionLimit)
             }
             QuicRefusal::DescriptorLimit => Refusal::at_limit(RefusalCause::DescriptorLimit),
+            QuicRefusal::Churn => {
+                let detail = &"refused to let others be accepted; many connections of the address \
+                               end without a login";
+                Refusal::before_connect(RefusalCause::AddressLimit, detail)
+            }
             QuicRefusal::Timeout => {
                 let detail = &"no QUIC stream within first_packet_timeout";
                 Refusal::before_connect(RefusalCause::ConnectTimeout, detail)

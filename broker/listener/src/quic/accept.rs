@@ -205,6 +205,7 @@ pub(super) async fn serve(
     let state = Arc::clone(&handshake.state);
     // The handshake proves this address, unlike one to which the connection may claim to migrate.
     let peer = incoming.remote_address();
+    let is_validated = incoming.remote_address_validated();
     let listener = state.host.listener();
     let first_packet_timeout = listener.config().common.first_packet_timeout.get();
     let now = state.host.now();
@@ -222,6 +223,10 @@ pub(super) async fn serve(
         // Abandon the handshake if the listener stops accepting connections.
         _ = commands.wait_for(|command| *command != ListenerCommand::Serve) => return,
     };
+    // Otherwise a forged address could be made to pay.
+    if is_validated && !matches!(result, Ok(Ok(_))) {
+        listener.churn().record_failure(peer.ip());
+    }
     let Some(_permit) = handshake.finish() else {
         return state.host.on_refused(peer, &QuicRefusal::Shed);
     };

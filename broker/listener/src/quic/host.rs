@@ -13,6 +13,8 @@ use crate::socket::Socket;
 pub enum QuicRefusal {
     ConnectionLimit,
     DescriptorLimit,
+    /// It would have waited for the connect rate, which its address wastes.
+    Churn,
     Timeout,
     Handshake(ConnectionError),
     /// It had opened no stream, and its room went to a new connection.

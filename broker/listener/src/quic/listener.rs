@@ -16,7 +16,7 @@ use socket2::SockRef;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::accept::{AcceptState, Handshake, serve};
 use super::bridge::propagate_panic;
@@ -146,6 +146,8 @@ struct Acceptor {
     commands: watch::Receiver<ListenerCommand>,
     /// Limits the rate of new connections; each takes one token. `None` if there is no limit.
     connect_limiter: Option<TokenBucket>,
+    /// The attempt that gets the next token, and when that is due. quinn queues those behind it.
+    waiting: Option<(Incoming, Instant)>,
     connections: JoinSet<()>,
     /// The runtimes of the workers and of this thread. The first gets the next connection.
     runtimes: VecDeque<Handle>,
@@ -162,6 +164,7 @@ impl Acceptor {
             endpoint,
             commands,
             connect_limiter: None,
+            waiting: None,
             connections: JoinSet::new(),
             runtimes,
             state,
@@ -173,6 +176,7 @@ impl Acceptor {
             let result = self.accept_loop().await;
             // Stop responding to new connection attempts.
             self.endpoint.set_server_config(None);
+            self.waiting = None;
             if result.is_ok() {
                 self.drain().await;
             }
@@ -188,7 +192,7 @@ impl Acceptor {
             tokio::select! {
                 _ = commands.wait_for(|command| *command != ListenerCommand::Serve) => return Ok(()),
                 Some(result) = self.connections.join_next() => propagate_panic(result),
-                incoming = next_incoming(&self.endpoint, &self.state, &mut self.connect_limiter) => match incoming {
+                incoming = next_incoming(&self.endpoint, &mut self.waiting) => match incoming {
                     Some(incoming) => self.handle_incoming(incoming),
                     None => return Err(io::Error::other("QUIC listener lost its socket")),
                 },
@@ -198,14 +202,34 @@ impl Acceptor {
 
     fn handle_incoming(&mut self, incoming: Incoming) {
         let peer = incoming.remote_address();
-        if self.state.requires_retry(&incoming) {
+        let now = self.state.host.now();
+        let rate = self.state.host.listener().config().common.max_connect_rate;
+        let wanted = rate.map(|rate| TokenBucket::full(rate, now));
+        TokenBucket::follow(&mut self.connect_limiter, wanted);
+        let ready_at = self
+            .connect_limiter
+            .as_mut()
+            .and_then(|limiter| (limiter.available(now) == 0).then(|| limiter.ready_at(1)));
+        // An attempt that waits holds up all others, so its address must not be forged.
+        let would_wait_unproved = ready_at.is_some() && !incoming.remote_address_validated();
+        if would_wait_unproved || self.state.requires_retry(&incoming) {
             if let Err(error) = incoming.retry() {
                 error.into_incoming().ignore();
             }
             return;
         }
+        if let Some((rate, ready_at)) = rate.zip(ready_at) {
+            let host = &self.state.host;
+            if host.listener().churn().check(peer.ip(), rate, now) {
+                host.on_refused(peer, &QuicRefusal::Churn);
+                incoming.refuse();
+            } else {
+                let wait = Duration::from_millis(now.millis_until(ready_at).max(1));
+                self.waiting = Some((incoming, Instant::now() + wait));
+            }
+            return;
+        }
         if let Some(connect_limiter) = &mut self.connect_limiter {
-            // `next_incoming` has waited for this token.
             connect_limiter.take(1);
         }
         match Handshake::admit(&self.state, peer.ip()) {
@@ -242,24 +266,17 @@ impl Acceptor {
     }
 }
 
-/// Returns the next connection attempt once the connect rate limit allows it, or `None` if the
-/// endpoint has closed.
+/// Returns the waiting attempt once it is due, or else the next one. Returns `None` if the endpoint
+/// has closed. Cancelling this loses no attempt.
 async fn next_incoming(
     endpoint: &Endpoint,
-    state: &AcceptState,
-    connect_limiter: &mut Option<TokenBucket>,
+    waiting: &mut Option<(Incoming, Instant)>,
 ) -> Option<Incoming> {
-    let rate = state.host.listener().config().common.max_connect_rate;
-    let wanted = rate.map(|rate| TokenBucket::full(rate, state.host.now()));
-    TokenBucket::follow(connect_limiter, wanted);
-    if let Some(connect_limiter) = connect_limiter {
-        while connect_limiter.available(state.host.now()) == 0 {
-            let now = state.host.now();
-            let wait_ms = now.millis_until(connect_limiter.ready_at(1)).max(1);
-            sleep(Duration::from_millis(wait_ms)).await;
-        }
-    }
-    endpoint.accept().await
+    let Some(due) = waiting.as_ref().map(|(_, due)| *due) else {
+        return endpoint.accept().await;
+    };
+    sleep_until(due).await;
+    waiting.take().map(|(incoming, _)| incoming)
 }
 
 #[cfg(test)]

@@ -302,7 +302,9 @@ impl AcceptHandler<'_> {
         let rate = config.common.max_connect_rate?;
         let allowance = rate.get().saturating_mul(MAX_PENDING_SECONDS) as usize;
         let pending = shared.occupancy.sheddable_usage(listener_pool, address);
-        (pending >= allowance).then_some((address, RefusalCause::AddressLimit))
+        let churn = shared.listeners[index].churn();
+        let is_churning = churn.check(address, rate, self.turn.now());
+        (pending >= allowance || is_churning).then_some((address, RefusalCause::AddressLimit))
     }
 
     /// Acquires room for a connection, and charges it to the listener's rate.

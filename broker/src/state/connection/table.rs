@@ -632,6 +632,9 @@ impl Connections {
             listener.remove_connection();
             descriptors.release(1);
         }
+        if !connection.is_authenticated {
+            listener.churn().record_failure(connection.peer.ip());
+        }
         if connection.is_address_counted {
             listener.addresses().remove(connection.peer.ip());
         }
