@@ -250,6 +250,29 @@ fn rate_quota_holds_back_only_its_tenant_until_it_is_lifted() {
 }
 
 #[test]
+fn client_that_waits_for_the_tenant_rate_gets_its_pingresp() {
+    let broker = Tenants::start();
+    let mut subscriber = broker.client(ACME, "subscriber");
+    subscriber.subscribe_to("t", QoS::AtMostOnce);
+    let mut device = broker.client(ACME, "device");
+    let mut limited = TenantSettings::default();
+    limited.quotas.max_byte_rate = Some(1);
+    broker.update(ACME, TenantSettings::default(), limited.clone());
+
+    // This message takes minutes to repay.
+    device.send_publish(&message("t", QoS::AtMostOnce, &[0; 1_000]));
+    subscriber.expect_message("t", &[0; 1_000]);
+    device.send_publish(&message("t", QoS::AtMostOnce, b"held"));
+    // The second PINGREQ arrives while the connection is not being read.
+    device.expect_nothing_pending();
+    device.expect_nothing_pending();
+    subscriber.expect_nothing_pending();
+
+    broker.update(ACME, limited, TenantSettings::default());
+    subscriber.expect_message("t", b"held");
+}
+
+#[test]
 fn large_message_holds_back_only_large_ones_of_its_tenant() {
     let broker = Tenants::start();
     let mut subscriber = broker.client(ACME, "subscriber");

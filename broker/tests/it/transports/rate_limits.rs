@@ -172,6 +172,30 @@ fn qos_0_messages_that_wait_for_a_rate_limit_at_a_takeover_count_as_dropped() {
 }
 
 #[test]
+fn pingreq_overtakes_the_messages_that_wait_for_the_rate_limit() {
+    const MESSAGES: u8 = 100;
+    let mut limited = tcp_listener();
+    limited.common.max_messages_rate = Some(NonZeroU32::MIN);
+    let broker = TestBroker::with_listeners(vec![limited]);
+    let mut watcher = broker.watcher("data");
+    let mut device = broker.subscriber(Version::V5, "device", "last", QoS::AtMostOnce);
+    // These take 100 s, and more than one read.
+    for number in 0..MESSAGES {
+        device.send_publish(&message("data", QoS::AtMostOnce, &[number; 800]));
+    }
+    device.send(&Packet::PingReq);
+    device.send_publish(&message("last", QoS::AtMostOnce, b"x"));
+    assert_eq!(device.receive().packet(), Packet::PingResp);
+
+    broker.reconfigure(|config| config.listeners[0].common.max_messages_rate = None);
+    for number in 0..MESSAGES {
+        watcher.expect_message("data", &[number; 800]);
+    }
+    // A second PINGRESP would come first.
+    device.expect_message("last", b"x");
+}
+
+#[test]
 fn message_and_byte_limits_apply_together() {
     let elapsed = fastest_burst(
         |listener| {
