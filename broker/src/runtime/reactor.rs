@@ -1139,6 +1139,12 @@ impl Reactor {
                 self.resume_reads(key);
             }
             Timer::TenantRate(tenant) => self.serve_rate_waiters(tenant),
+            Timer::PingSearch(key) => {
+                if let Some(pingreq) = self.connections.search_for_pingreq(key, &mut self.turn) {
+                    self.handle_packet(key, pingreq);
+                    self.settle();
+                }
+            }
             Timer::DeferredClose(key) => self.on_close_timeout(key),
             Timer::WillWait(key) => self.claim_handler().on_will_wait_timeout(key),
             Timer::QueuedChanges(key) => {

@@ -285,6 +285,15 @@ impl Layers {
         rate_limiter.map_or(usize::MAX, |rate_limiter| rate_limiter.read_budget(now))
     }
 
+    /// Like `read_budget`, but regardless of the message rate limit.
+    pub fn byte_budget(&mut self, now: MonotonicTime) -> usize {
+        if self.close_reason.is_some() {
+            return 0;
+        }
+        let rate_limiter = self.rate_limiter.as_mut();
+        rate_limiter.map_or(usize::MAX, |rate_limiter| rate_limiter.byte_budget(now))
+    }
+
     /// Counts `count` bytes read from the socket against the byte rate limit.
     #[inline]
     pub fn charge_bytes(&mut self, count: usize) {

@@ -64,6 +64,11 @@ impl RateLimiter {
         if self.is_throttled || self.has_delayed_packets {
             return 0;
         }
+        self.byte_budget(now)
+    }
+
+    /// Like `read_budget`, but regardless of the packets that are delayed.
+    pub(super) fn byte_budget(&mut self, now: MonotonicTime) -> usize {
         self.byte_bucket.as_mut().map_or(usize::MAX, |bucket| {
             usize::try_from(bucket.available(now)).unwrap_or(usize::MAX)
         })

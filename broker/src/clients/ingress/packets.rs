@@ -417,6 +417,7 @@ impl PacketHandler<'_> {
             self.turn.set_timer_in(1, Timer::TenantRate(tenant));
         }
         self.connections.pause(key, PauseReason::TenantRate);
+        self.connections.start_ping_search(key, self.turn);
         true
     }
 

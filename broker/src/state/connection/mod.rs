@@ -35,7 +35,7 @@ pub(crate) use partial_packets::PartialPacketTotals;
 pub(crate) use pending_connect::{AuthStage, Authenticating, LoginBudget, PendingConnect};
 use quorate_auth::Watch;
 use quorate_listener::{ClientNames, LayerCloseReason, Layers, Listener, Output, Peeked, Socket};
-use quorate_mqtt::codec::frame::{self, Split};
+use quorate_mqtt::codec::frame::{self, Frame, Split};
 use quorate_mqtt::time::MonotonicTime;
 use sequencer::Sequencer;
 pub(crate) use sequencer::{Barriers, QueuedPacket, Retransmissions};
@@ -49,6 +49,12 @@ const DISCONNECT_HEADER: u8 = 0xe0;
 const PUBLISH_TYPE: u8 = 3;
 /// Enough for the longest WebSocket close frame in a TLS record, and a `close_notify`.
 const MAX_CLOSE_BYTES: usize = 512;
+const PINGREQ: Frame<'static> = Frame {
+    first_byte: 0xc0,
+    body: &[],
+};
+/// The search for a PINGREQ stops reading once this much input follows the packet that waits.
+const MAX_PING_SEARCH_BYTES: usize = 1 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -63,6 +69,9 @@ pub(crate) struct Connection {
     pub(crate) phase: Phase,
     /// Unprocessed input: a partial packet, or packets that were read before reads were paused.
     input: Vec<u8>,
+    /// While a `Timer::PingSearch` is set: the length of the packets at the start of `input` that
+    /// it has already searched.
+    searched_bytes: Option<u32>,
     /// `None` while there is nothing to send.
     output: Option<Box<Output>>,
     /// Whether the connection is in the reactor's list of connections to flush.
@@ -194,6 +203,7 @@ impl Connection {
             layers,
             phase: Phase::AwaitingConnect { deadline },
             input: Vec::new(),
+            searched_bytes: None,
             output: None,
             is_dirty: false,
             is_postponed: false,
@@ -277,6 +287,44 @@ impl Connection {
         self.layers
             .as_ref()
             .is_some_and(|layers| layers.is_throttled())
+    }
+
+    /// Whether a client's packets have been read, and wait for its listener's or its tenant's rate.
+    fn is_held_by_rate(&self) -> bool {
+        if self.session().is_none() || self.sequencer.is_closed() {
+            return false;
+        }
+        if self.is_paused() {
+            return self.awaits_tenant_rate();
+        }
+        // The throttle's timer then handles whatever the search reads.
+        self.is_throttled() && self.layers().is_some_and(Layers::has_delayed_packets)
+    }
+
+    /// Whether the socket has input that is within the reach of the search for a PINGREQ.
+    fn has_input_to_search(&self) -> bool {
+        let first_len = match frame::split(&self.input, usize::MAX) {
+            Ok(Split::Complete { len, .. }) => len,
+            Ok(Split::Partial { .. }) | Err(_) => 0,
+        };
+        self.input.len() - first_len < MAX_PING_SEARCH_BYTES && self.socket.unread_bytes() > 0
+    }
+
+    /// Removes the first PINGREQ from the buffered input.
+    fn take_pingreq(&mut self) -> Option<Frame<'static>> {
+        let searched_bytes = self.searched_bytes.as_mut()?;
+        loop {
+            let start = *searched_bytes as usize;
+            let rest = self.input.get(start..)?;
+            let Ok(Split::Complete { frame, len }) = frame::split(rest, usize::MAX) else {
+                return None;
+            };
+            if frame == PINGREQ {
+                self.input.drain(start..start + len);
+                return Some(PINGREQ);
+            }
+            *searched_bytes += len as u32;
+        }
     }
 
     /// Whether no packet may be handled until the byte rate limit has covered the aliased topics.

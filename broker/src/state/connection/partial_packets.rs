@@ -19,6 +19,8 @@ use crate::util::ids::{ReactorNumber, ReactorSet};
 /// The budget for connections that have not completed CONNECT: enough for 100,000 clients that
 /// reconnect at once and all stall in the middle of their CONNECT.
 pub(super) const PRE_CONNECT_LIMIT_BYTES: usize = 64 * 1024 * 1024;
+/// Limits `has_spare_room`, because the default budget can exceed a small node's memory.
+const MAX_SPARE_BYTES: usize = 32 * 1024 * 1024;
 
 /// A connection's index in its reactor's table.
 type ConnectionIndex = u32;
@@ -120,6 +122,12 @@ impl PartialPacketBudget {
         } else if !buffers.evicted.contains(&connection) {
             buffers.insert(connection, tenant, bytes);
         }
+    }
+
+    /// Whether there is room for `bytes` of input that could also stay in its socket. Such input
+    /// leaves most of the budget to the packets that must be buffered.
+    pub(super) fn has_spare_room(&self, bytes: usize) -> bool {
+        self.buffers.lock().total_bytes + bytes <= MAX_SPARE_BYTES.min(self.limit / 4)
     }
 
     /// Evicts connections while the limit is exceeded, and adds the other reactors that must close

@@ -82,6 +82,8 @@ const CLOSE_TIMEOUT_MS: u64 = 20_000;
 const MIN_ADDRESS_CHECK_INTERVAL_MS: u64 = 1_000;
 /// Limits those checks for each listener, so that idle connections stay cheap.
 const ADDRESS_CHECKS_PER_MS: u64 = 2;
+/// How often input that waits for a rate is searched for a PINGREQ.
+const PING_SEARCH_INTERVAL_MS: u64 = 1_000;
 
 pub(crate) struct Connections {
     slots: Slab<Connection>,
@@ -179,6 +181,8 @@ impl<'a> Received<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RateLimit {
     Obey,
+    /// Reads although earlier packets wait for the message limit.
+    ObeyBytes,
     /// The connection's packets wait until the bytes have been paid for.
     Overdraw,
 }
@@ -785,6 +789,47 @@ impl Connections {
         }
     }
 
+    /// Starts the periodic `search_for_pingreq`, if the connection's packets wait for a rate.
+    pub(crate) fn start_ping_search(&mut self, key: ConnectionKey, turn: &mut Turn) {
+        if let Some(connection) = lookup(&mut self.slots, key)
+            && connection.searched_bytes.is_none()
+            && connection.is_held_by_rate()
+        {
+            connection.searched_bytes = Some(0);
+            turn.set_timer_in(PING_SEARCH_INTERVAL_MS, Timer::PingSearch(key));
+        }
+    }
+
+    /// Takes a PINGREQ from behind the packets that wait for a rate, because its client would give
+    /// up before their end. One read and one PINGREQ for each timer bound the work.
+    pub(crate) fn search_for_pingreq(
+        &mut self,
+        key: ConnectionKey,
+        turn: &mut Turn,
+    ) -> Option<Frame<'static>> {
+        let connection = lookup(&mut self.slots, key)?;
+        if !connection.is_held_by_rate() {
+            connection.searched_bytes = None;
+            return None;
+        }
+        turn.set_timer_in(PING_SEARCH_INTERVAL_MS, Timer::PingSearch(key));
+        // A client that has closed its socket would answer the PINGRESP with a reset.
+        if connection.is_half_closed || !connection.has_capacity() {
+            return None;
+        }
+        if connection.has_input_to_search()
+            && self.connected_budget.has_spare_room(READ_BUFFER_BYTES)
+        {
+            let mut buffers = self.take_read_buffers();
+            if let Some(received) = self.read_socket(key, &mut buffers, RateLimit::ObeyBytes, turn)
+            {
+                self.keep_remainder(key, received, 0);
+            }
+            self.recycle_read_buffers(buffers);
+        }
+        lookup(&mut self.slots, key)?.take_pingreq()
+    }
+
     /// Frees the unhandled input of a connection, which must be closed before the turn ends.
     pub(crate) fn discard_input(&mut self, key: ConnectionKey) {
         let connection = lookup(&mut self.slots, key);
@@ -814,6 +859,9 @@ impl Connections {
                 if rate_limit == RateLimit::Overdraw && layers.close_reason().is_none() =>
             {
                 (0, READ_BUFFER_BYTES)
+            }
+            Some(layers) if rate_limit == RateLimit::ObeyBytes => {
+                (0, layers.byte_budget(turn.now()).min(READ_BUFFER_BYTES))
             }
             // A closing connection's input is discarded, so the rate limit does not apply.
             Some(layers) if !is_closing => {
@@ -943,6 +991,10 @@ impl Connections {
         if let Some(layers) = &mut connection.layers {
             layers.charge_messages(&received.bytes[..consumed]);
         }
+        if let Some(searched_bytes) = &mut connection.searched_bytes {
+            // The handling of packets can overtake the search.
+            *searched_bytes = searched_bytes.saturating_sub(consumed as u32);
+        }
         let is_large = received.bytes.len() - consumed > SMALL_REMAINDER_BYTES;
         // Until CONNECT is accepted, even small buffers count.
         let is_charged =
@@ -1041,6 +1093,7 @@ impl Connections {
         }
         if let Some(resume_at) = throttled_until {
             turn.set_timer(resume_at, Timer::RateLimit(key));
+            self.start_ping_search(key, turn);
         }
         false
     }

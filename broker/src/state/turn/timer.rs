@@ -29,6 +29,8 @@ pub(crate) enum Timer {
     RateLimit(ConnectionKey),
     /// Resumes the publishers that wait for this tenant's rate, as far as it allows.
     TenantRate(TenantId),
+    /// Searches for a PINGREQ behind the packets that wait for either of those rates.
+    PingSearch(ConnectionKey),
     /// Ends the wait for a disconnected client's queued packets to be processed.
     DeferredClose(ConnectionKey),
     /// Ends the wait of a CONNECT for the publishes of the client's previous connection.
