@@ -15,7 +15,7 @@ use crate::token_bucket::TokenBucket;
 const TOKENS_PER_FAILURE: u64 = 2;
 /// How long an address can count as churning after it has stopped.
 const MAX_DEBT_MS: u64 = 2_000;
-/// All addresses are then forgotten. One that still churns is found again within seconds.
+/// The addresses without recent failures are then forgotten, or all if those are under half.
 const MAX_ADDRESSES: usize = 4_096;
 
 /// Watches only the addresses that have had to wait for the rate.
@@ -43,9 +43,17 @@ impl Churn {
     /// now on.
     pub fn check(&self, address: IpAddr, rate: NonZeroU32, now: MonotonicTime) -> bool {
         let mut state = self.0.lock();
-        if state.rate != Some(rate) || state.buckets.len() >= MAX_ADDRESSES {
+        if state.rate != Some(rate) {
             state.rate = Some(rate);
             state.buckets.clear();
+        }
+        if state.buckets.len() >= MAX_ADDRESSES {
+            let full = u64::from(rate.get());
+            let buckets = &mut state.buckets;
+            buckets.retain(|_, bucket| bucket.available(now) < full);
+            if buckets.len() > MAX_ADDRESSES / 2 {
+                buckets.clear();
+            }
         }
         let entry = state.buckets.entry(network(address));
         let bucket = entry.or_insert_with(|| TokenBucket::full(rate, now));
@@ -76,9 +84,14 @@ mod tests {
         }
         assert!(!check(flood, 60_000 + MAX_DEBT_MS));
 
+        assert!(!check(flood, 70_000));
+        for _ in 0..10 {
+            churn.record_failure(flood);
+        }
         for bits in 0..10_000 {
             assert!(!check(IpAddr::V4(Ipv4Addr::from_bits(bits)), 70_000));
         }
+        assert!(check(flood, 70_000), "a storm has displaced the flood");
         assert!(churn.0.lock().buckets.len() <= MAX_ADDRESSES);
     }
 }
