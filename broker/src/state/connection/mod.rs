@@ -53,8 +53,6 @@ const PINGREQ: Frame<'static> = Frame {
     first_byte: 0xc0,
     body: &[],
 };
-/// The search for a PINGREQ stops reading once this much input follows the packet that waits.
-const MAX_PING_SEARCH_BYTES: usize = 1 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -301,13 +299,12 @@ impl Connection {
         self.is_throttled() && self.layers().is_some_and(Layers::has_delayed_packets)
     }
 
-    /// Whether the socket has input that is within the reach of the search for a PINGREQ.
-    fn has_input_to_search(&self) -> bool {
+    fn bytes_behind_first_packet(&self) -> usize {
         let first_len = match frame::split(&self.input, usize::MAX) {
             Ok(Split::Complete { len, .. }) => len,
             Ok(Split::Partial { .. }) | Err(_) => 0,
         };
-        self.input.len() - first_len < MAX_PING_SEARCH_BYTES && self.socket.unread_bytes() > 0
+        self.input.len() - first_len
     }
 
     /// Removes the first PINGREQ from the buffered input.

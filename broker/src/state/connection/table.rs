@@ -84,6 +84,9 @@ const MIN_ADDRESS_CHECK_INTERVAL_MS: u64 = 1_000;
 const ADDRESS_CHECKS_PER_MS: u64 = 2;
 /// How often input that waits for a rate is searched for a PINGREQ.
 const PING_SEARCH_INTERVAL_MS: u64 = 1_000;
+/// The search stops reading once this much input follows the packet that waits. Each resumption of
+/// the connection walks and moves all of it.
+const MAX_PING_SEARCH_BYTES: usize = 256 * 1024;
 
 pub(crate) struct Connections {
     slots: Slab<Connection>,
@@ -817,9 +820,15 @@ impl Connections {
         if connection.is_half_closed || !connection.has_capacity() {
             return None;
         }
-        if connection.has_input_to_search()
-            && self.connected_budget.has_spare_room(READ_BUFFER_BYTES)
-        {
+        if let Some(pingreq) = connection.take_pingreq() {
+            return Some(pingreq);
+        }
+        let unread = connection.socket.unread_bytes();
+        let backlog = connection.bytes_behind_first_packet();
+        // A quiet client must not depend on the room that floods leave.
+        let has_room = backlog + unread <= SMALL_REMAINDER_BYTES
+            || self.connected_budget.has_spare_room(READ_BUFFER_BYTES);
+        if unread > 0 && backlog < MAX_PING_SEARCH_BYTES && has_room {
             let mut buffers = self.take_read_buffers();
             if let Some(received) = self.read_socket(key, &mut buffers, RateLimit::ObeyBytes, turn)
             {
