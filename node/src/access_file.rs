@@ -13,7 +13,7 @@ use quorate_model::limits::{MAX_RULES, MAX_RULES_PER_SCOPE, MAX_USERS};
 
 use crate::admin::{LocalNode, Occasion, apply_access_file, check_rule};
 use crate::data_dir::APPLIED_ACCESS_FILE;
-use crate::watched_file::{self, WatchedFile};
+use crate::watched_file::{self, Digest, WatchedFile};
 
 pub(crate) struct AccessFile(import::AccessFile);
 
@@ -73,7 +73,7 @@ impl WatchedFile for AccessFile {
         import::access_file(text).map(Self).map_err(Problem::usage)
     }
 
-    fn digest_in_force(node: &LocalNode) -> Option<[u8; 32]> {
+    fn digest_in_force(node: &LocalNode) -> Option<Digest> {
         let mut digest = None;
         node.cluster
             .view(|view| digest = view.policy().settings().file_digest);
@@ -85,14 +85,8 @@ impl WatchedFile for AccessFile {
         node: &LocalNode,
         cluster: ClusterId,
         occasion: Occasion,
-    ) -> Result<(), Problem> {
-        let users = self.0.users.len();
-        let rules = self.0.rules.len();
-        if apply_access_file(node, cluster, self.0, occasion).await? {
-            tracing::info!(users, rules, "applied the access file");
-        } else if occasion != Occasion::Comparison {
-            tracing::info!(users, rules, "access file is already in effect");
-        }
-        Ok(())
+    ) -> Result<Option<Digest>, Problem> {
+        let digest = apply_access_file(node, cluster, self.0, occasion).await?;
+        Ok(Some(digest))
     }
 }

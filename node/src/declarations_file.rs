@@ -10,7 +10,7 @@ use quorate_wiring::ClusterHandle;
 
 use crate::admin::{DeclaredObjects, LocalNode, Occasion, apply_declarations_file};
 use crate::data_dir::APPLIED_DECLARATIONS_FILE;
-use crate::watched_file::{self, WatchedFile};
+use crate::watched_file::{self, Digest, WatchedFile};
 
 pub(crate) struct DeclarationsFile(Arc<DeclaredObjects>);
 
@@ -51,7 +51,7 @@ impl WatchedFile for DeclarationsFile {
         node: &LocalNode,
         _: ClusterId,
         occasion: Occasion,
-    ) -> Result<(), Problem> {
+    ) -> Result<Option<Digest>, Problem> {
         self.announce(node);
         let plan = apply_declarations_file(node, &self.0, occasion).await?;
         tracing::info!(
@@ -60,6 +60,6 @@ impl WatchedFile for DeclarationsFile {
             undeclared = plan.undeclared,
             "applied the declarations file"
         );
-        Ok(())
+        Ok(None)
     }
 }

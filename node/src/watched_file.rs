@@ -30,6 +30,9 @@ const CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
+/// Identifies a file in the cluster's state. Computing it hashes all its passwords.
+pub(crate) type Digest = [u8; 32];
+
 /// The validated content of such a file.
 pub(crate) trait WatchedFile: Sized + Send + 'static {
     /// What the log calls the file.
@@ -49,17 +52,18 @@ pub(crate) trait WatchedFile: Sized + Send + 'static {
 
     /// Identifies the file that the cluster applied last, if its state records that. Only such
     /// files are applied with [`Occasion::Comparison`].
-    fn digest_in_force(_: &LocalNode) -> Option<[u8; 32]> {
+    fn digest_in_force(_: &LocalNode) -> Option<Digest> {
         None
     }
 
-    /// Must be idempotent, because it is repeated after a failure.
+    /// Must be idempotent, because it is repeated after a failure. Returns the file's digest, if the
+    /// cluster's state records that.
     fn apply(
         self,
         node: &LocalNode,
         cluster: ClusterId,
         occasion: Occasion,
-    ) -> impl Future<Output = Result<(), Problem>> + Send;
+    ) -> impl Future<Output = Result<Option<Digest>, Problem>> + Send;
 }
 
 /// Refuses to start a core whose first file is invalid. One that has applied a file before starts
@@ -132,7 +136,7 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
             // An alarm ends without that delay.
             let may_compare = is_rolled_out || node.files.is_refused(F::NAME);
             let is_due = may_compare && in_force.is_some() && in_force != compared;
-            if is_due && compare::<F>(&node, cluster, path, seen.1).await {
+            if is_due && compare::<F>(&node, cluster, path, seen.1, &record).await {
                 compared = in_force;
             }
             sleep(interval).await;
@@ -143,6 +147,7 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
             tracing::info!("{} has not changed since this core applied it", F::NAME);
             set_examined::<F>(&node, cluster);
             applied_before_start = None;
+            compared = record.digest_of(&fingerprint);
             handled = Some(seen);
             continue;
         }
@@ -159,26 +164,29 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
         match parse_in_background::<F>(path, seen.1.clone()).await {
             Ok(file) => {
                 let had_quorum = node.has_quorum().await;
-                if let Err(error) = file.apply(&node, cluster, occasion).await {
-                    tracing::warn!(%error, "cannot apply the {}; will retry", F::NAME);
-                    // An outage has its own alarms.
-                    if !is_outage(&error) {
-                        node.files.set_refused(F::NAME, &error);
-                        set_examined::<F>(&node, cluster);
+                compared = match file.apply(&node, cluster, occasion).await {
+                    Ok(digest) => digest,
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot apply the {}; will retry", F::NAME);
+                        // An outage has its own alarms.
+                        if !is_outage(&error) {
+                            node.files.set_refused(F::NAME, &error);
+                            set_examined::<F>(&node, cluster);
+                        }
+                        // A part may have been applied, so a return to the old content is a change.
+                        handled = None;
+                        if had_quorum {
+                            sleep(retry_delay).await;
+                        } else {
+                            // The listeners of a starting node wait only briefly for the next attempt.
+                            let _ = timeout(retry_delay, wait_for_quorum(&node)).await;
+                        }
+                        retry_delay = MAX_RETRY_DELAY.min(retry_delay * 2);
+                        continue;
                     }
-                    // A part may have been applied, so a return to the old content is a change.
-                    handled = None;
-                    if had_quorum {
-                        sleep(retry_delay).await;
-                    } else {
-                        // The listeners of a starting node wait only briefly for the next attempt.
-                        let _ = timeout(retry_delay, wait_for_quorum(&node)).await;
-                    }
-                    retry_delay = MAX_RETRY_DELAY.min(retry_delay * 2);
-                    continue;
-                }
+                };
                 node.files.set_applied(F::NAME);
-                compared = F::digest_in_force(&node);
+                record.note_digest(&fingerprint, compared);
                 seen_at_join = None;
                 if let Err(error) = record.write(cluster, &fingerprint) {
                     tracing::warn!(%error, "the {} will be applied again after a restart", F::NAME);
@@ -202,17 +210,23 @@ async fn compare<F: WatchedFile>(
     cluster: ClusterId,
     path: &Path,
     content: Result<String, Problem>,
+    record: &Record,
 ) -> bool {
     // Saves hashing the passwords at every poll of an outage.
     if !node.has_quorum().await {
         return false;
     }
+    tracing::info!("comparing this core's {} with the one in force", F::NAME);
+    let fingerprint = fingerprint(cluster, content.as_deref().unwrap_or_default());
     let result = match parse_in_background::<F>(path, content).await {
         Ok(file) => file.apply(node, cluster, Occasion::Comparison).await,
         Err(error) => Err(error),
     };
     match result {
-        Ok(()) => node.files.set_applied(F::NAME),
+        Ok(digest) => {
+            node.files.set_applied(F::NAME);
+            record.note_digest(&fingerprint, digest);
+        }
         Err(error) if is_outage(&error) => return false,
         Err(error) => {
             tracing::warn!(%error, "this core's {} is not in force", F::NAME);
@@ -279,6 +293,25 @@ impl Record {
 
     fn write_cluster(&self, cluster: ClusterId) -> io::Result<()> {
         fs::write(self.cluster_path(), cluster.to_string())
+    }
+
+    /// The digest of the file with this fingerprint, if that was the last one to be noted.
+    fn digest_of(&self, fingerprint: &[u8]) -> Option<Digest> {
+        let noted = fs::read(self.digest_path()).ok()?;
+        noted.strip_prefix(fingerprint)?.try_into().ok()
+    }
+
+    /// Saves computing the digest after a restart, while clients reconnect and need the CPU.
+    fn note_digest(&self, fingerprint: &[u8], digest: Option<Digest>) {
+        if let Some(digest) = digest
+            && let Err(error) = fs::write(self.digest_path(), [fingerprint, &digest].concat())
+        {
+            tracing::warn!(%error, "cannot note a file's digest; a restart will compute it again");
+        }
+    }
+
+    fn digest_path(&self) -> PathBuf {
+        self.0.with_extension("digest")
     }
 
     fn cluster_path(&self) -> PathBuf {

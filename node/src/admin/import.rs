@@ -247,20 +247,21 @@ fn next_batch(edits: &mut impl Iterator<Item = Edit>) -> Vec<Edit> {
     batch
 }
 
-/// Updates the users and rules that the access file manages to match `file`. Returns false if this
-/// content has already been applied. Only a change may replace another file: an outdated one would
-/// bring back removed users, and shut out the newer ones.
+/// Updates the users and rules that the access file manages to match `file`, unless they already do,
+/// and returns its digest. Only a change may replace another file: an outdated one would bring back
+/// removed users, and shut out the newer ones.
 pub(crate) async fn apply_access_file(
     node: &LocalNode,
     cluster: ClusterId,
     file: AccessFile,
     occasion: Occasion,
-) -> Result<bool, Problem> {
+) -> Result<[u8; 32], Problem> {
+    let (user_count, rule_count) = (file.users.len(), file.rules.len());
     let users = hash_users(file.users, Some(cluster)).await?;
     let old = hash_users(file.old_passwords, Some(cluster)).await?;
     let rules = file.rules;
     let may_discard = file.discard_messages;
-    let target = format!("users: {}, rules: {}", users.len(), rules.len());
+    let target = format!("users: {user_count}, rules: {rule_count}");
     let (digest, users, old, rules) = blocking(move || {
         let users = BTreeMap::from_iter(users);
         let old = BTreeMap::from_iter(old.into_iter().map(|(name, user)| (name, user.password)));
@@ -273,7 +274,14 @@ pub(crate) async fn apply_access_file(
     })
     .await?;
     let is_due = |policy: &Policy| match policy.settings().file_digest {
-        Some(applied) if applied == digest => Ok(false),
+        Some(applied) if applied == digest => {
+            tracing::info!(
+                users = user_count,
+                rules = rule_count,
+                "access file is already in effect"
+            );
+            Ok(false)
+        }
         _ if occasion == Occasion::Comparison => Err(Problem::new(
             Code::Configuration,
             "another core has applied a different file since; copy that one, or apply this one \
@@ -287,12 +295,12 @@ pub(crate) async fn apply_access_file(
         _ => Ok(true),
     };
     if !is_due(&current_policy(node).await?)? {
-        return Ok(false);
+        return Ok(digest);
     }
     let (draft, policy) = Draft::begin(node, ManagedBy::File).await?;
     // Another core may have applied its file while this one waited for its turn.
     if !is_due(&policy)? {
-        return Ok(false);
+        return Ok(digest);
     }
     let before = policy.clone();
     let mut edits = blocking(move || {
@@ -330,7 +338,12 @@ pub(crate) async fn apply_access_file(
             "no rule names this group any more; any client with rights to its topics can join it"
         );
     }
-    Ok(true)
+    tracing::info!(
+        users = user_count,
+        rules = rule_count,
+        "applied the access file"
+    );
+    Ok(digest)
 }
 
 fn opened_groups(before: &Policy, after: &Policy) -> BTreeSet<String> {

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use quorate_mqtt::reason::ReasonCode;
@@ -196,7 +197,7 @@ fn core_raises_an_alarm_while_another_file_is_in_force() {
     let mut cluster = Cluster::new(vec![first]);
     cluster.add(second);
     cluster.cores[1].wait_for_log(IN_EFFECT);
-    let has_alarm = || {
+    let has_alarm = |cluster: &Cluster| {
         let alarms = cluster.cores[0].cli("cluster alarms --json").stdout;
         alarms.contains("another core has applied a different file")
     };
@@ -204,11 +205,44 @@ fn core_raises_an_alarm_while_another_file_is_in_force() {
     // To the first core, this is the same as a change that was reverted between two of its polls.
     let changed = Instant::now();
     publish(&paths[1], &[user("oops", "secret")]);
-    wait_for_value("the alarm", true, has_alarm);
+    wait_for_value("the alarm", true, || has_alarm(&cluster));
     // Until then, the same change may be on its way to the first core.
     assert!(changed.elapsed() >= Duration::from_secs(4));
+    // The restart must not make the core forget that its file has been superseded.
+    cluster.cores[0].kill();
+    cluster.cores[0].start_as_member();
+    wait_for_value("the alarm", true, || has_alarm(&cluster));
     publish(&paths[1], &good);
-    wait_for_value("the alarm", false, has_alarm);
+    wait_for_value("the alarm", false, || has_alarm(&cluster));
+}
+
+#[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
+fn restarted_core_hashes_its_passwords_again_only_without_their_digest() {
+    const COMPARING: &str = "comparing this core's access file";
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("access.toml");
+    publish(&path, &[user("alice", "secret")]);
+    let mut node = Node::new(dir.path(), "core1")
+        .with(settings(&path))
+        .started();
+    let noted = node.dir.join("applied-access-file.digest");
+    wait_for_value("the digest", true, || noted.exists());
+    let record = noted.with_extension("");
+    wait_for_value("the record", true, || record.exists());
+
+    node.kill();
+    node.start_as_member();
+    node.wait_for_log("access file has not changed");
+    // A comparison would be due after 4.5 s.
+    thread::sleep(Duration::from_secs(6));
+    assert!(!node.full_log().contains(COMPARING));
+
+    node.kill();
+    fs::remove_file(&noted).unwrap();
+    node.start_as_member();
+    node.wait_for_log(COMPARING);
+    wait_for_value("the digest", true, || noted.exists());
 }
 
 #[test]
