@@ -270,6 +270,19 @@ fn gap_in_seq_ends_the_names_of_that_node_until_it_is_reborn() {
 }
 
 #[test]
+fn late_message_of_the_previous_connection_counts_as_a_current_one() {
+    let moved = "NBIRTH/n 0 a, NDATA/n 1, NDATA/n 2, NBIRTH/n 0 b, NDATA/n 1";
+    // The first `NDATA/n 3` is the late one.
+    assert_names(&format!("{moved}, NDATA/n 3, NDATA/n 2"), "aab??");
+    assert_names(
+        &format!("{moved}, NDATA/n 2, NDATA/n 3, NDATA/n 3, NDATA/n 4"),
+        "aabbb??",
+    );
+    // The birth of `a` is the late one.
+    assert_names("NBIRTH/n 0 b, NBIRTH/n 0 a, NDATA/n 1, NDATA/n 2", "aa");
+}
+
+#[test]
 fn compressed_messages_have_names_and_numbers() {
     let cores = Cores::default();
     let mut rig = Rig::new(&cores, Share::WHOLE);
