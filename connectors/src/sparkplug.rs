@@ -115,6 +115,24 @@ mod tests {
     }
 
     #[test]
+    fn copy_of_the_standard_rule_has_milliseconds_while_it_keeps_its_time() {
+        let output = Value::Object(vec![("time".into(), Value::Int(86_400_000))]);
+        for (old, new, is_milliseconds) in [
+            ("DO id,", "DO id, clientid,", true),
+            ("DO id,", "DO", true),
+            ("AS time,", "div 1000 AS time, clientid,", false),
+            ("AS time,", "AS sent, metric.value AS time,", false),
+            ("(metric.timestamp", "(metric.value", false),
+            ("spb_decode(payload)", "json_decode(payload)", false),
+        ] {
+            let sql = rule("+").replace("AS number", "AS n").replace(old, new);
+            let copy = parse_rule(&sql).unwrap();
+            let seconds = is_milliseconds.then_some(Value::Float(86_400.0));
+            assert_eq!(early_time(Some(&copy), &output), seconds, "{sql}");
+        }
+    }
+
+    #[test]
     fn standard_rule_has_the_standard_columns() {
         assert!(has_standard_columns(&parse_rule(&rule("+")).unwrap()));
     }
