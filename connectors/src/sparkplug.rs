@@ -45,14 +45,19 @@ pub(crate) fn has_standard_columns(rule: &Rule) -> bool {
     rule.decodes_sparkplug() && names.eq(COLUMNS)
 }
 
-/// The `time` of an output of the standard rule in seconds, if a database would take its
+/// Whether `rule` has the columns of the standard one, or its expression for `time`.
+fn has_time_in_milliseconds(rule: &Rule) -> bool {
+    has_standard_columns(rule) || rule.is_metric_time("time")
+}
+
+/// The `time` of an output of the standard rule or a copy in seconds, if a database would take its
 /// milliseconds for seconds. A device whose clock is not set sends such times.
 pub(crate) fn early_time(rule: Option<&Rule>, output: &Value<'_>) -> Option<Value<'static>> {
     let Value::Int(millis) = *output.get("time") else {
         return None;
     };
     let is_early = millis.unsigned_abs() < UnixTime::MIN_MILLISECONDS;
-    let is_affected = is_early && rule.is_some_and(has_standard_columns);
+    let is_affected = is_early && rule.is_some_and(has_time_in_milliseconds);
     is_affected.then(|| Value::Float(millis as f64 / 1_000.0))
 }
 

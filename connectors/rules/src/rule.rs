@@ -6,6 +6,7 @@ use crate::expression::{Expr, Item, SchemaUse, Statement};
 use crate::field_check;
 use crate::functions::{Context, Environment};
 use crate::parser::{Parser, Schema};
+use crate::path::Segment;
 use crate::payload_use::PayloadUse;
 use crate::protobuf::{SchemaError, Schemas};
 use crate::value::Value;
@@ -77,6 +78,16 @@ impl Rule {
         self.statement.decoders.sparkplug
     }
 
+    /// Whether the column is the time of a Sparkplug metric, which counts milliseconds.
+    ///
+    /// That is `coalesce(metric.timestamp, message.timestamp, timestamp)` in a rule that calls
+    /// `spb_decode`, whatever the element and the decoded payload are called.
+    pub fn is_metric_time(&self, column: &str) -> bool {
+        let mut items = self.statement.output_items().iter();
+        let last = items.rfind(|item| item.target[0] == column);
+        self.decodes_sparkplug() && last.is_some_and(|item| coalesces_timestamps(&item.expr))
+    }
+
     /// The distinct schemas and types that the rule decodes.
     pub fn schema_uses(&self) -> &[SchemaUse] {
         &self.statement.decoders.schemas
@@ -142,6 +153,24 @@ impl Rule {
         let mut outputs = self.outputs(input, env, Context::default())?;
         Ok(outputs.pop().map(|output| output.value))
     }
+}
+
+fn coalesces_timestamps(expr: &Expr) -> bool {
+    let Expr::Call(function, arguments, _) = expr else {
+        return false;
+    };
+    let [metric, message, Expr::Field(field, _)] = arguments.as_slice() else {
+        return false;
+    };
+    let reads_both = reads_timestamp(metric) && reads_timestamp(message);
+    function.name == "coalesce" && reads_both && field == "timestamp"
+}
+
+fn reads_timestamp(expr: &Expr) -> bool {
+    let Expr::Access(_, path) = expr else {
+        return false;
+    };
+    matches!(path.as_slice(), [Segment::Key(key)] if key == "timestamp")
 }
 
 fn columns(items: &[Item]) -> Vec<Column> {
