@@ -41,8 +41,8 @@ fn each_output_has_the_index_of_its_element() {
 fn errors_name_the_clause_and_the_element() {
     let table = "
         FOREACH payload.no FROM 't' => FOREACH: expected an array, found a missing value
-        FOREACH payload.r DO 1 / item.v AS x FROM 't' => element 3: `x`: division by zero
-        FOREACH payload.r INCASE item.n > 1 FROM 't' => element 1: INCASE: `a` is not a valid number
+        FOREACH payload.r DO 1 / item.v AS x FROM 't' => element 3 (ID suffix -0002): `x`: division by zero
+        FOREACH payload.r INCASE item.n > 1 FROM 't' => element 1 (ID suffix -0000): INCASE: `a` is not a valid number
         FOREACH payload.r FROM 't' WHERE item.v = 1 => `item` cannot be used here
         FOREACH payload.r DO item.v AS v INCASE v = 1 FROM 't' => `v` cannot be used here
         FOREACH payload.r AS a.b FROM 't' => cannot be a path

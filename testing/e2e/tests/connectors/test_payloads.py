@@ -68,7 +68,7 @@ def test_rejected_element_does_not_cost_the_other_rows(rig, postgres):
     postgres.query(f"CREATE TABLE {rig.name} (id text PRIMARY KEY, n int)")
     sink = rig.sink(postgres.url, table=rig.name, sql=each(rig, "id, item AS n"))
     rig.deliver(sink, '[1, "x", 3]', "[]", "[4]", "{")
-    rig.assert_dead_letters(sink, "element 2: PostgreSQL 22P02", "rule: ")
+    rig.assert_dead_letters(sink, r"element 2 \(ID suffix -0001\): PostgreSQL 22P02", "rule: ")
     assert postgres.query(f"SELECT n FROM {rig.name} ORDER BY id") == [["1"], ["3"], ["4"]]
 
 
@@ -576,7 +576,8 @@ def test_republishing_sink_has_its_own_user(rig):
     subscriber = rig.subscriber("out/#")
     rig.deliver(sink, "[1, 2, 3]")
     assert [message.topic for message in subscriber.receive(2)] == ["out/1", "out/3"]
-    rig.assert_dead_letters(sink, f"element 2: the user `sink:{sink.name}` may not publish")
+    reason = rf"element 2 \(ID suffix -0001\): the user `sink:{sink.name}` may not publish"
+    rig.assert_dead_letters(sink, reason)
 
 
 def test_full_queue_behind_a_republishing_sink_holds_up_only_the_refused_publisher(rig):
