@@ -27,6 +27,12 @@ pub struct Output<'a> {
     pub value: Value<'a>,
 }
 
+/// Names the element with this [`Output::index`] in an error. It has both numbers, because paths
+/// count from 1 and IDs from 0.
+pub fn element_name(index: u32) -> String {
+    format!("element {} (ID suffix -{index:04})", index + 1)
+}
+
 /// Fields and aliases are borrowed until they become part of another value.
 type Evaluated<'s, 'a> = EvalResult<Cow<'s, Value<'a>>>;
 
@@ -200,7 +206,7 @@ impl<'i, 'a> Evaluator<'i, 'a> {
         for (index, element) in (0..).zip(elements) {
             let output = self
                 .element_output(foreach, selects_all, index, element)
-                .map_err(|error| error.within(&format!("element {}", index + 1)))?;
+                .map_err(|error| error.within(&element_name(index)))?;
             outputs.extend(output.map(|value| Output { index, value }));
         }
         Ok(outputs)

@@ -33,7 +33,7 @@ pub use budget::memory_bytes;
 pub use datetime::UnixTime;
 pub use error::{EvalError, SyntaxError};
 pub use escape::Escape;
-pub use evaluator::{MAX_ELEMENTS, Output};
+pub use evaluator::{MAX_ELEMENTS, Output, element_name};
 pub use expression::{SchemaUse, TENANT_FIELD};
 pub use functions::{Context, Environment};
 pub use parser::Schema;

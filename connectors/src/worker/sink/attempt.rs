@@ -14,7 +14,7 @@ use quorate_model::access::Tenants;
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::Timestamp;
 use quorate_model::message_log::FetchedMessage;
-use quorate_rules::{Context, Output, Rule, memory_bytes};
+use quorate_rules::{Context, Output, Rule, element_name, memory_bytes};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::births::Births;
@@ -254,7 +254,7 @@ impl Tally {
 }
 
 fn name_element(index: u32, reason: &str) -> String {
-    format!("element {}: {reason}", index + 1)
+    format!("{}: {reason}", element_name(index))
 }
 
 /// Deliveries that are sent together, each with the index of its message.
