@@ -441,6 +441,26 @@ fn wildcard_delivers_only_the_allowed_live_and_retained_messages() {
 }
 
 #[test]
+fn denied_retained_message_is_not_replayed_after_an_unsubscribe_and_a_reconnect() {
+    let cluster = Cluster::with_log();
+    cluster.deny("client", Action::Subscribe, "a/secret");
+    for topic in ["a/1", "a/2", "a/3", "a/secret", "a/z"] {
+        cluster.publish(V5, &retained_message(topic, AtLeastOnce, topic.as_bytes()));
+    }
+    let connect = Connect {
+        receive_maximum: NonZeroU16::new(1),
+        ..persistent_connect(V5, "client")
+    };
+    let mut client = cluster.subscriber_with(&connect, "a/+", AtLeastOnce);
+    // Without an ack, the further messages stay in the replay's window.
+    client.expect_message("a/1", b"a/1");
+    client.unsubscribe(&["a/+"]);
+    client.close_without_disconnect();
+    let mut client = cluster.expect_session(&connect, true);
+    expect_all(&mut client, &["a/1", "a/2", "a/3", "a/z"]);
+}
+
+#[test]
 fn placeholder_confines_a_client_to_its_own_topics() {
     let cluster = Cluster(TestBroker::start());
     let topic = RuleTopic::filter("devices/${clientid}/#").unwrap();
