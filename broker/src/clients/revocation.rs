@@ -252,6 +252,13 @@ impl RevocationHandler<'_> {
                 entry.access.suspend(subscription);
             }
         }
+        // A replay's window outlasts the subscription that has filled it.
+        if let Some(persistent) = &entry.persistent
+            && let Some(window) = persistent.replay_window()
+        {
+            let is_denied = |topic: &str| entry.access.denies_at_every_qos(&client, topic, None);
+            may_receive_all &= !window.topics().any(is_denied);
+        }
         entry.access.on_reviewed(may_receive_all);
         self.turn.add_work(entry.access.take_work());
     }

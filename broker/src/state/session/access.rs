@@ -38,7 +38,8 @@ pub(crate) struct SessionAccess {
     policy_version: u64,
     /// `None` if the client may do anything, and has never been restricted.
     restrictions: Option<Box<Restrictions>>,
-    /// False if the client may receive everything that its subscriptions match.
+    /// False if the client may receive everything that its subscriptions match, and all that its
+    /// replay window holds.
     checks_deliveries: bool,
     /// The client must be disconnected before it gets another message, so that it notices a gap.
     has_missed_messages: bool,

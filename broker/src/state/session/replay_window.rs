@@ -78,6 +78,11 @@ impl ReplayWindow {
         self.messages.is_empty() && self.reserved.is_empty()
     }
 
+    /// These have not been checked against the client's rights.
+    pub(crate) fn topics(&self) -> impl Iterator<Item = &str> {
+        self.messages.iter().map(|message| message.topic.as_str())
+    }
+
     /// Whether a message may be added. The window is refilled only once it is half empty, so that
     /// many messages share a checkpoint.
     pub(crate) fn has_room(&self) -> bool {
