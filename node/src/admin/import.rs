@@ -259,6 +259,10 @@ pub(crate) async fn apply_access_file(
     let (user_count, rule_count) = (file.users.len(), file.rules.len());
     let users = hash_users(file.users, Some(cluster)).await?;
     let old = hash_users(file.old_passwords, Some(cluster)).await?;
+    tracing::info!(
+        users = users.len(),
+        "hashed the passwords of the access file"
+    );
     let rules = file.rules;
     let may_discard = file.discard_messages;
     let target = format!("users: {user_count}, rules: {rule_count}");

@@ -399,3 +399,33 @@ fn new_core_applies_a_different_file_only_once_it_changes() {
         listed_ids(&cluster.cores[0], "user list")
     });
 }
+
+#[test]
+#[ignore = "slow: run by .ci/full slow-processes"]
+fn refused_file_is_retried_without_hashing_its_passwords_again() {
+    const HASHED: &str = "hashed the passwords of the access file";
+    const REFUSED: &str = "this core is new";
+    let dir = tempfile::tempdir().unwrap();
+    let paths = [0, 1].map(|n| dir.path().join(format!("access{n}.toml")));
+    let [first, second] = [0, 1].map(|n| {
+        publish(&paths[n], &[user(&format!("user{n}"), "secret")]);
+        let node = Node::new(dir.path(), &format!("core{n}"));
+        let node = node.with(settings(&paths[n])).started();
+        node.wait_for_log(APPLIED);
+        node
+    });
+    let mut cluster = Cluster::new(vec![first]);
+    cluster.add(second);
+    let count = |text: &str| log_count(&cluster.cores[1..], text);
+
+    cluster.cores[1].wait_for_log(REFUSED);
+    let hashed = count(HASHED);
+    assert!(hashed > 0);
+    let refused = count(REFUSED);
+    wait_for_value("a retry", true, || count(REFUSED) > refused);
+    assert_eq!(count(HASHED), hashed);
+
+    publish(&paths[0], &[user("user1", "secret")]);
+    cluster.cores[1].wait_for_log(IN_EFFECT);
+    assert_eq!(count(HASHED), hashed);
+}
