@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use quorate_admin::api::Problem;
 use quorate_auth::import;
@@ -11,7 +12,9 @@ use quorate_model::access::command::AccessRejection;
 use quorate_model::ids::ClusterId;
 use quorate_model::limits::{MAX_RULES, MAX_RULES_PER_SCOPE, MAX_USERS};
 
-use crate::admin::{LocalNode, Occasion, apply_access_file, check_rule};
+use crate::admin::{
+    HashedAccessFile, LocalNode, Occasion, apply_access_file, check_rule, hash_access_file,
+};
 use crate::data_dir::APPLIED_ACCESS_FILE;
 use crate::watched_file::{self, Digest, WatchedFile};
 
@@ -65,6 +68,8 @@ impl WatchedFile for AccessFile {
     const HINT: &str = "correct the file; see docs/guides/authorization.md";
     const RECORD: &str = APPLIED_ACCESS_FILE;
 
+    type Prepared = Arc<HashedAccessFile>;
+
     fn path(config: &Config) -> Option<&Path> {
         config.auth.file.as_deref()
     }
@@ -80,13 +85,16 @@ impl WatchedFile for AccessFile {
         digest
     }
 
+    async fn prepare(self, cluster: ClusterId) -> Result<Self::Prepared, Problem> {
+        hash_access_file(self.0, cluster).await.map(Arc::new)
+    }
+
     async fn apply(
-        self,
+        file: &Self::Prepared,
         node: &LocalNode,
-        cluster: ClusterId,
         occasion: Occasion,
     ) -> Result<Option<Digest>, Problem> {
-        let digest = apply_access_file(node, cluster, self.0, occasion).await?;
+        let digest = apply_access_file(node, file, occasion).await?;
         Ok(Some(digest))
     }
 }

@@ -38,6 +38,8 @@ impl WatchedFile for DeclarationsFile {
     const HINT: &str = "correct the file; `quorate apply --dry-run FILE` checks it";
     const RECORD: &str = APPLIED_DECLARATIONS_FILE;
 
+    type Prepared = Self;
+
     fn path(config: &Config) -> Option<&Path> {
         config.cluster.declarations.as_deref()
     }
@@ -46,14 +48,17 @@ impl WatchedFile for DeclarationsFile {
         DeclaredObjects::parse(text).map(Arc::new).map(Self)
     }
 
+    fn prepare(self, _: ClusterId) -> impl Future<Output = Result<Self, Problem>> + Send {
+        std::future::ready(Ok(self))
+    }
+
     async fn apply(
-        self,
+        file: &Self,
         node: &LocalNode,
-        _: ClusterId,
         occasion: Occasion,
     ) -> Result<Option<Digest>, Problem> {
-        self.announce(node);
-        let plan = apply_declarations_file(node, &self.0, occasion).await?;
+        file.announce(node);
+        let plan = apply_declarations_file(node, &file.0, occasion).await?;
         tracing::info!(
             changed = plan.schemas.len() + plan.changes.len(),
             unchanged = plan.unchanged,

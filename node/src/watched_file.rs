@@ -46,6 +46,9 @@ pub(crate) trait WatchedFile: Sized + Send + 'static {
     /// The file in the data directory that identifies the content applied last.
     const RECORD: &str;
 
+    /// The content in the form in which it is applied to one cluster.
+    type Prepared: Send + Sync;
+
     fn path(config: &Config) -> Option<&Path>;
 
     fn parse(text: &str) -> Result<Self, Problem>;
@@ -56,12 +59,17 @@ pub(crate) trait WatchedFile: Sized + Send + 'static {
         None
     }
 
+    /// Does the costly work that does not depend on the cluster's state. A retry reuses the result.
+    fn prepare(
+        self,
+        cluster: ClusterId,
+    ) -> impl Future<Output = Result<Self::Prepared, Problem>> + Send;
+
     /// Must be idempotent, because it is repeated after a failure. Returns the file's digest, if the
     /// cluster's state records that.
     fn apply(
-        self,
+        file: &Self::Prepared,
         node: &LocalNode,
-        cluster: ClusterId,
         occasion: Occasion,
     ) -> impl Future<Output = Result<Option<Digest>, Problem>> + Send;
 }
@@ -112,6 +120,8 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
     let record = Record::of::<F>(&node.config);
     let mut applied_before_start = record.fingerprint();
     let mut retry_delay = MIN_RETRY_DELAY;
+    // The file that has just failed to apply, with its fingerprint. It may be refused for days.
+    let mut failed: Option<(Vec<u8>, F::Prepared)> = None;
     let mut last_cluster = None;
     // What this core saw when it joined, until it has applied a file in that cluster.
     let mut seen_at_join = None;
@@ -161,10 +171,15 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
         } else {
             Occasion::Change
         };
-        match parse_in_background::<F>(path, seen.1.clone()).await {
+        let unchanged = failed.take().filter(|(of, _)| *of == fingerprint);
+        let prepared = match unchanged {
+            Some((_, file)) => Ok(file),
+            None => prepare::<F>(path, seen.1.clone(), cluster).await,
+        };
+        match prepared {
             Ok(file) => {
                 let had_quorum = node.has_quorum().await;
-                compared = match file.apply(&node, cluster, occasion).await {
+                compared = match F::apply(&file, &node, occasion).await {
                     Ok(digest) => digest,
                     Err(error) => {
                         tracing::warn!(%error, "cannot apply the {}; will retry", F::NAME);
@@ -175,6 +190,7 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
                         }
                         // A part may have been applied, so a return to the old content is a change.
                         handled = None;
+                        failed = Some((fingerprint, file));
                         if had_quorum {
                             sleep(retry_delay).await;
                         } else {
@@ -218,8 +234,8 @@ async fn compare<F: WatchedFile>(
     }
     tracing::info!("comparing this core's {} with the one in force", F::NAME);
     let fingerprint = fingerprint(cluster, content.as_deref().unwrap_or_default());
-    let result = match parse_in_background::<F>(path, content).await {
-        Ok(file) => file.apply(node, cluster, Occasion::Comparison).await,
+    let result = match prepare::<F>(path, content, cluster).await {
+        Ok(file) => F::apply(&file, node, Occasion::Comparison).await,
         Err(error) => Err(error),
     };
     match result {
@@ -358,6 +374,15 @@ async fn wait_for_cluster(node: &LocalNode) -> ClusterId {
 pub(crate) async fn load<F: WatchedFile>(path: &Path) -> Result<F, Problem> {
     let content = read_in_background::<F>(path).await;
     parse_in_background::<F>(path, content).await
+}
+
+async fn prepare<F: WatchedFile>(
+    path: &Path,
+    content: Result<String, Problem>,
+    cluster: ClusterId,
+) -> Result<F::Prepared, Problem> {
+    let file = parse_in_background::<F>(path, content).await?;
+    file.prepare(cluster).await
 }
 
 async fn read_in_background<F: WatchedFile>(path: &Path) -> Result<String, Problem> {

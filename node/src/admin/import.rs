@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
@@ -247,16 +247,19 @@ fn next_batch(edits: &mut impl Iterator<Item = Edit>) -> Vec<Edit> {
     batch
 }
 
-/// Updates the users and rules that the access file manages to match `file`, unless they already do,
-/// and returns its digest. Only a change may replace another file: an outdated one would bring back
-/// removed users, and shut out the newer ones.
-pub(crate) async fn apply_access_file(
-    node: &LocalNode,
-    cluster: ClusterId,
+/// The access file as one cluster stores it.
+pub(crate) struct HashedAccessFile {
+    users: BTreeMap<UserName, User>,
+    old_passwords: BTreeMap<UserName, PasswordHash>,
+    rules: Vec<(i32, Rule)>,
+    may_discard: bool,
+    digest: [u8; 32],
+}
+
+pub(crate) async fn hash_access_file(
     file: AccessFile,
-    occasion: Occasion,
-) -> Result<[u8; 32], Problem> {
-    let (user_count, rule_count) = (file.users.len(), file.rules.len());
+    cluster: ClusterId,
+) -> Result<HashedAccessFile, Problem> {
     let users = hash_users(file.users, Some(cluster)).await?;
     let old = hash_users(file.old_passwords, Some(cluster)).await?;
     tracing::info!(
@@ -265,18 +268,33 @@ pub(crate) async fn apply_access_file(
     );
     let rules = file.rules;
     let may_discard = file.discard_messages;
-    let target = format!("users: {user_count}, rules: {rule_count}");
-    let (digest, users, old, rules) = blocking(move || {
+    blocking(move || {
         let users = BTreeMap::from_iter(users);
         let old = BTreeMap::from_iter(old.into_iter().map(|(name, user)| (name, user.password)));
-        Ok((
-            digest(&users, &old, &rules, may_discard)?,
+        let digest = digest(&users, &old, &rules, may_discard)?;
+        Ok(HashedAccessFile {
             users,
-            old,
+            old_passwords: old,
             rules,
-        ))
+            may_discard,
+            digest,
+        })
     })
-    .await?;
+    .await
+}
+
+/// Updates the users and rules that the access file manages to match `file`, unless they already do,
+/// and returns its digest. Only a change may replace another file: an outdated one would bring back
+/// removed users, and shut out the newer ones.
+pub(crate) async fn apply_access_file(
+    node: &LocalNode,
+    file: &Arc<HashedAccessFile>,
+    occasion: Occasion,
+) -> Result<[u8; 32], Problem> {
+    let user_count = file.users.len();
+    let rule_count = file.rules.len();
+    let digest = file.digest;
+    let target = format!("users: {user_count}, rules: {rule_count}");
     let is_due = |policy: &Policy| match policy.settings().file_digest {
         Some(applied) if applied == digest => {
             tracing::info!(
@@ -307,15 +325,17 @@ pub(crate) async fn apply_access_file(
         return Ok(digest);
     }
     let before = policy.clone();
+    let declared = Arc::clone(file);
     let mut edits = blocking(move || {
-        let old_passwords = policy.edits_to_declare_old_passwords(&users, &old);
-        let mut edits = policy.edits_to_declare(users, rules);
+        let users = &declared.users;
+        let old_passwords = policy.edits_to_declare_old_passwords(users, &declared.old_passwords);
+        let mut edits = policy.edits_to_declare(users.clone(), declared.rules.clone());
         edits.extend(old_passwords);
         Ok(edits)
     })
     .await?;
     let mut caller = Caller::local(node.config.node.name.as_str());
-    caller.may_discard = may_discard;
+    caller.may_discard = file.may_discard;
     spare_backlogs(node, &caller, &mut edits).await?;
     let is_removal = |edit: &&Edit| matches!(edit, Edit::RemoveUser { .. });
     let removed = edits.iter().filter(is_removal).count();

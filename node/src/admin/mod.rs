@@ -82,7 +82,7 @@ pub(crate) use self::access::blocking;
 pub(crate) use self::config::{follow_config, reload_on_signal};
 pub(crate) use self::file_status::Occasion;
 use self::gateway::Gateway;
-pub(crate) use self::import::apply_access_file;
+pub(crate) use self::import::{HashedAccessFile, apply_access_file, hash_access_file};
 pub(crate) use self::local_node::LocalNode;
 pub(crate) use self::messaging::paging::abbreviate;
 pub(crate) use self::messaging::publish::{flush_publish_audit, run_publish_audit};
