@@ -41,6 +41,15 @@ struct Loaded {
     jwt: JwtConfig,
     http: HttpAuthConfig,
     postgres: PostgresAuthConfig,
+    stale: Stale,
+}
+
+/// The sections whose files are yet to be reloaded successfully.
+#[derive(Default)]
+struct Stale {
+    jwt: bool,
+    http: bool,
+    postgres: bool,
 }
 
 /// What the latest check has loaded for the sections that would change.
@@ -117,12 +126,23 @@ impl Authenticator {
         errors.into_iter().flatten().collect()
     }
 
-    /// Reads the keys and certificates again. A section with an invalid file keeps its old ones.
-    pub fn reload_files(&self) -> Result<(), SetupError> {
-        let loaded = self.loaded.lock();
-        let jwt_result = self.load_jwt(&loaded.jwt);
-        let http_result = self.load_http(&loaded.http);
-        let postgres_result = self.load_postgres(&loaded.postgres);
+    /// Makes [`Self::reload_stale_files`] reload every section.
+    pub fn mark_files_stale(&self) {
+        self.loaded.lock().stale = Stale {
+            jwt: true,
+            http: true,
+            postgres: true,
+        };
+    }
+
+    /// Reads the keys and certificates of the stale sections again. A section with an invalid file
+    /// keeps its old ones, and stays stale.
+    pub fn reload_stale_files(&self) -> Result<(), SetupError> {
+        let loaded = &mut *self.loaded.lock();
+        let stale = &mut loaded.stale;
+        let jwt_result = reload(&mut stale.jwt, || self.load_jwt(&loaded.jwt));
+        let http_result = reload(&mut stale.http, || self.load_http(&loaded.http));
+        let postgres_result = reload(&mut stale.postgres, || self.load_postgres(&loaded.postgres));
         jwt_result.and(http_result).and(postgres_result)
     }
 
@@ -351,6 +371,17 @@ fn load_or_take<C: PartialEq, T>(
         (Err(_), Some((_, reserved))) => Ok(reserved),
         (result, _) => result,
     }
+}
+
+fn reload(
+    is_stale: &mut bool,
+    load: impl FnOnce() -> Result<(), SetupError>,
+) -> Result<(), SetupError> {
+    if *is_stale {
+        load()?;
+        *is_stale = false;
+    }
+    Ok(())
 }
 
 /// Loads one section if it has changed, and turns it off if that fails.

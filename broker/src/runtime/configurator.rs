@@ -59,6 +59,9 @@ pub struct Configurator {
     quic_listeners: Mutex<Option<QuicListeners>>,
     /// Locked after `quic_listeners`.
     reserved: Mutex<Reserved>,
+    /// The indexes of the listeners whose files are yet to be reloaded successfully. Locked after
+    /// `quic_listeners`.
+    stale_listeners: Mutex<BTreeSet<usize>>,
 }
 
 /// What the latest check has acquired, each with the settings that it is for.
@@ -135,6 +138,7 @@ impl Configurator {
             registry,
             quic_listeners: Mutex::new(Some(QuicListeners::new())),
             reserved: Mutex::default(),
+            stale_listeners: Mutex::default(),
         }
     }
 
@@ -290,22 +294,39 @@ impl Configurator {
     /// authenticator with a file that fails to load keeps its current ones, and the first such error
     /// is returned. Unusable revocation lists do not hold up the removal of a CA.
     pub fn reload_files(&self) -> Result<(), StartError> {
+        let open = self.shared.listeners.open().map(|(index, _)| index);
+        let open = BTreeSet::from_iter(open);
+        *self.stale_listeners.lock() = open;
+        self.shared.authenticator.mark_files_stale();
+        self.reload_stale_files()
+    }
+
+    /// Repeats [`Self::reload_files`] for the listeners and authenticators for which it has failed.
+    /// The others keep their TLS ticket keys and their connections to backends.
+    pub fn reload_stale_files(&self) -> Result<(), StartError> {
         let turn = self.quic_listeners.lock();
         let Some(quic) = turn.as_ref() else {
             return Ok(());
         };
         let mut errors = Vec::new();
         for (index, listener) in self.shared.listeners.open() {
+            if !self.stale_listeners.lock().remove(&index) {
+                continue;
+            }
+            let earlier_errors = errors.len();
             let settings = listener.config();
             let loaded = load_tls(listener, &settings).unwrap_or_else(|error| {
                 errors.push(error);
                 load_ca_removal(listener, &settings)
             });
             errors.extend(self.set_tls(index, loaded, quic).err());
+            if errors.len() > earlier_errors {
+                self.stale_listeners.lock().insert(index);
+            }
         }
         let authenticator = &self.shared.authenticator;
         let old_keys = authenticator.jwt_keys();
-        let reloaded = authenticator.reload_files();
+        let reloaded = authenticator.reload_stale_files();
         if authenticator.jwt_keys() != old_keys {
             self.sweep();
         }

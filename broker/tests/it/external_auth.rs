@@ -273,6 +273,15 @@ fn keys_are_rotated_while_clients_stay_connected() {
     std::fs::write(&file, "").unwrap();
     broker.broker().configurator().reload_files().unwrap_err();
     broker.connect(&guest("e", &token("third")));
+
+    // A retry reads the file only until it has loaded.
+    let retry = || broker.broker().configurator().reload_stale_files();
+    retry().unwrap_err();
+    std::fs::write(&file, "fourth").unwrap();
+    retry().unwrap();
+    std::fs::write(&file, "").unwrap();
+    retry().unwrap();
+    broker.connect(&guest("f", &token("fourth")));
 }
 
 #[test]

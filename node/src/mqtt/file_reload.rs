@@ -81,7 +81,13 @@ impl Watcher {
             }
             self.versions = versions;
             // Parsing a long revocation list must not hold up the other tasks of this thread.
-            let result = tokio::task::block_in_place(|| broker.reload_files());
+            let result = tokio::task::block_in_place(|| {
+                if is_retry {
+                    broker.reload_stale_files()
+                } else {
+                    broker.reload_files()
+                }
+            });
             // A reload can fail while the files are being replaced one by one, for example if the
             // key does not yet match the certificate.
             *self.reloader.failure.lock() = result.as_ref().err().map(ToString::to_string);

@@ -795,6 +795,26 @@ fn invalid_file_of_one_listener_does_not_delay_the_revocations_of_another() {
 }
 
 #[test]
+fn retried_reload_touches_only_the_listener_that_failed() {
+    let failing = TestCa::generate();
+    let healthy = TestCa::generate();
+    let broker = TestBroker::with_listeners(vec![
+        stream_listener(Some(server_config(&failing)), None),
+        stream_listener(Some(server_config(&healthy)), None),
+    ]);
+    let configurator = broker.broker().configurator();
+    fs::remove_file(failing.file_path("server.key")).unwrap();
+    configurator.reload_files().unwrap_err();
+    configurator.reload_stale_files().unwrap_err();
+
+    // Reading the healthy listener's files would now fail.
+    fs::remove_file(healthy.file_path("server.key")).unwrap();
+    failing.issue_server_certificate();
+    configurator.reload_stale_files().unwrap();
+    configurator.reload_files().unwrap_err();
+}
+
+#[test]
 fn connection_closed_without_close_notify_is_removed() {
     let ca = TestCa::generate();
     let broker = tls_broker(server_config(&ca));
