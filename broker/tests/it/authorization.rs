@@ -441,6 +441,25 @@ fn wildcard_delivers_only_the_allowed_live_and_retained_messages() {
 }
 
 #[test]
+fn retained_message_is_checked_at_the_qos_of_the_subscription() {
+    let cluster = Cluster(TestBroker::start());
+    cluster.publish(V5, &retained_message("a/open", AtMostOnce, b"x"));
+    wait_until(|| {
+        let mut count = 0;
+        (cluster.control_plane).view(&mut |view| count = view.retained_count());
+        count == 1
+    });
+    let topic = RuleTopic::filter("a/open").unwrap();
+    let mut rule = Rule::new(Permission::Allow, Action::Subscribe, topic);
+    rule.qos = [AtLeastOnce].into_iter().collect();
+    cluster.add_rule(rule, 0);
+    // The rule covers only part of the filter, so each delivery is checked.
+    let mut client = cluster.subscriber(V5, "client", "a/+", AtLeastOnce);
+    let received = client.expect_message("a/open", b"x");
+    assert_eq!(received.as_publish().qos, AtMostOnce);
+}
+
+#[test]
 fn denied_retained_message_is_not_replayed_after_an_unsubscribe_and_a_reconnect() {
     let cluster = Cluster::with_log();
     cluster.deny("client", Action::Subscribe, "a/secret");
