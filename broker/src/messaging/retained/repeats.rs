@@ -347,7 +347,9 @@ impl RepeatHandler<'_> {
         let Some(subscriber) = subscriber else {
             return;
         };
-        let mut target = Target::new(session, QoS::AtMostOnce, true, subscriber.subscription_id);
+        // The ACL is checked at the subscription's QoS. The message itself has QoS 0.
+        let qos = subscriber.options.qos;
+        let mut target = Target::new(session, qos, true, subscriber.subscription_id);
         let mut delivery = handler!(self => DeliveryHandler {
             shared, turn, connections, sessions, delivery
         });

@@ -271,7 +271,7 @@ impl ReplayHandler<'_> {
         cursor: &RetainedCursor,
     ) {
         for message in self.shared.statistics.matching(filter) {
-            let mut target = Target::new(session, QoS::AtMostOnce, true, cursor.subscription_id);
+            let mut target = Target::new(session, cursor.qos, true, cursor.subscription_id);
             handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
                 .deliver_to_session(&MessageRef::from_shared(&message), &mut target, None);
         }
@@ -563,7 +563,7 @@ impl ReplayHandler<'_> {
             {
                 self.charge_size(retained);
                 let subscription_id = subscriber.subscription_id;
-                let target = Target::new(session, QoS::AtMostOnce, true, subscription_id);
+                let target = Target::new(session, subscriber.options.qos, true, subscription_id);
                 self.deliver(target, topic, retained, None);
             }
         });
@@ -815,7 +815,8 @@ impl ReplayHandler<'_> {
                 });
             }
             _ => {
-                let target = Target::new(session, qos, true, cursor.subscription_id);
+                // The ACL is checked at the target's QoS, which must be that of the subscription.
+                let target = Target::new(session, cursor.qos, true, cursor.subscription_id);
                 self.deliver(target, topic, retained, None);
             }
         }
