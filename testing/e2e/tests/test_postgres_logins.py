@@ -276,6 +276,19 @@ def test_query_that_is_not_plain_must_return_the_user_name(node, postgres):
         assert login(node, variant) == NOT_AUTHORIZED, variant
 
 
+def test_client_id_that_names_a_client_must_be_spelled_as_in_its_row(node, postgres):
+    postgres.query(
+        "CREATE TABLE numbered (id bigint, password_hash text);"
+        f"INSERT INTO numbered VALUES (42, '{mqtt.PASSWORD}')"
+    )
+    rules = "SELECT 'allow' AS permission, 'all' AS action, '#' AS topic"
+    for columns in ["password_hash", "password_hash, (id) AS clientid"]:
+        query = f"SELECT {columns} FROM numbered WHERE id = ${{clientid}}"
+        use(node, postgres, user_query=query, acl_query=rules, algorithm="plain")
+        assert login(node, "any", client_id="42") == ACCEPTED, columns
+        assert login(node, "any", client_id="042") == NOT_AUTHORIZED, columns
+
+
 def test_tenant_column_chooses_the_tenant(node, postgres):
     node.cli("tenant", "create", "acme")
     cases = {"'acme'": ACCEPTED, "'gone'": NOT_AUTHORIZED, "NULL": NOT_AUTHORIZED}

@@ -95,8 +95,20 @@ fn user_name_is_always_compared_with_a_column() {
         let statement = statement(other);
         assert!(statement.contains("query_result.username"), "{statement}");
     }
-    let by_id = statement("SELECT hash FROM users WHERE id = ${clientid}");
-    assert!(!by_id.contains("name"), "{by_id}");
+    let by_subject = statement("SELECT hash FROM users WHERE id = ${cert_subject}");
+    assert!(!by_subject.contains("name"), "{by_subject}");
+}
+
+#[test]
+fn client_id_is_compared_with_a_column_unless_the_user_name_is() {
+    let parse = |text: &str| Query::parse(&USER, text).unwrap();
+    let plain = parse("SELECT hash FROM users WHERE id = ${clientid}");
+    assert!(plain.statement.contains("id AS quorate_name"));
+    assert!(!plain.uses(Field::UserName));
+    let other = parse("SELECT hash FROM users WHERE id = lower(${clientid})");
+    assert!(other.statement.contains("query_result.clientid"));
+    let both = parse("SELECT hash FROM users WHERE id = ${clientid} AND name = ${username}");
+    assert!(!both.statement.contains("clientid"));
 }
 
 #[test]
