@@ -287,7 +287,11 @@ impl Database {
         *self.latest_hash.lock() = Some(hash.clone());
         if is_respelled == "true" {
             // Revocations, bans and rules would take it for another user.
-            let refusal = Refusal::Malformed("the user name is not spelled as in PostgreSQL");
+            let refusal = if self.user_query.uses(Field::UserName) {
+                Refusal::Malformed("the user name is not spelled as in PostgreSQL")
+            } else {
+                Refusal::Malformed("the client ID is not spelled as in PostgreSQL")
+            };
             return Ok(Answer::Verify(hash, Err(refusal), rows.digest()));
         }
         // Only a client that knows the password learns of a bad tenant or rule.
@@ -407,6 +411,10 @@ fn describe(error: &Error) -> String {
     match (error.as_db_error(), error.source()) {
         (Some(error), _) if is_undefined && error.message().contains("query_result.username") => {
             let advice = "must select the user's name AS username, or a client could respell it";
+            format!("{} {advice}", USER.key)
+        }
+        (Some(error), _) if is_undefined && error.message().contains("query_result.clientid") => {
+            let advice = "must select the client's ID AS clientid, or a client could respell it";
             format!("{} {advice}", USER.key)
         }
         (Some(error), _) => format!("PostgreSQL {}: {}", error.code().code(), error.message()),

@@ -27,7 +27,7 @@ pub(super) struct Shape {
     pub(super) optional: &'static [&'static str],
     /// Optional columns that are returned as JSON, so that NULL differs from a missing column.
     pub(super) as_json: &'static [&'static str],
-    /// Adds a last column, which is `true` if the client has respelled its user name.
+    /// Adds a last column, which is `true` if the client has respelled its name.
     pub(super) checks_spelling: bool,
     pub(super) max_rows: usize,
 }
@@ -116,25 +116,30 @@ impl Query {
     }
 }
 
-/// An expression for whether the client's user name differs from the name in its row. Adds the
-/// parameter and the column that it needs. The server rejects it if `subquery` is not plain and has
-/// no column `username`, because nothing else tells how many names find that row.
+/// An expression for whether the client's name differs from the name in its row. That is its user
+/// name or, if the query does not use it, its client ID. Adds the parameter and the column that it
+/// needs. The server rejects it if `subquery` is not plain and has no column called like that
+/// placeholder, because nothing else tells how many names find that row.
 fn spelling_check(subquery: &mut String, fields: &mut Vec<Field>) -> String {
-    if !fields.contains(&Field::UserName) {
+    let (field, name_column) = if fields.contains(&Field::UserName) {
+        (Field::UserName, "username")
+    } else if fields.contains(&Field::ClientId) {
+        (Field::ClientId, "clientid")
+    } else {
         return "false::text".to_owned();
-    }
-    fields.push(Field::UserName);
+    };
+    fields.push(field);
     let sent = format!("${}::text", fields.len());
     // The column's own collation may ignore case. The cast drops the padding of a `char(n)`.
     let differs_from = |column: &str| {
         format!("{sent} IS DISTINCT FROM (query_result.{column}::text COLLATE \"C\")")
     };
     let Some(extended) = add_name_to_plain_query(subquery) else {
-        return format!("({})::text", differs_from("username"));
+        return format!("({})::text", differs_from(name_column));
     };
     *subquery = extended;
-    // Here, `username` is optional. As JSON, a `char(n)` keeps its padding.
-    let selected = "to_json(query_result) ->> 'username'";
+    // Here, that column is optional. As JSON, a `char(n)` keeps its padding.
+    let selected = format!("to_json(query_result) ->> '{name_column}'");
     let differs = differs_from(ADDED_NAME);
     format!("({differs} OR {sent} NOT IN ({selected}, rtrim({selected})))::text")
 }
