@@ -93,4 +93,18 @@ mod tests {
         assert_eq!(principal(acme, "fleet").unwrap().unwrap(), stored);
         assert!(principal(TenantId::DEFAULT, &stored).is_err());
     }
+
+    #[test]
+    fn selector_can_name_the_default_tenant_among_all() {
+        let audience = Audience::AllTenants(Tenants::default());
+        for (given, stored) in [
+            ("aa:bb", "aa:bb"),
+            ("default:acme:a", "acme:a"),
+            ("default:default:a", "default:a"),
+        ] {
+            assert_eq!(audience.stored_name(given).unwrap(), stored);
+        }
+        let forged = format!("default:{}", TenantId::new(1).qualify("a"));
+        assert!(audience.stored_name(&forged).is_err());
+    }
 }

@@ -230,15 +230,24 @@ pub(in crate::admin) fn with_name(command: &str, name: &str, options: &str) -> S
 mod tests {
     use quorate_model::ids::{ObjectId, Timestamp};
     use quorate_model::object::{ObjectKind, ObjectSpec};
+    use quorate_model::topic::filter::TopicFilter;
 
     use super::*;
 
     fn share_of(user: Option<&str>, client: Option<&str>) -> PublisherShare {
+        share_in(Vec::new(), user, client)
+    }
+
+    fn share_in(
+        topics: Vec<TopicFilter>,
+        user: Option<&str>,
+        client: Option<&str>,
+    ) -> PublisherShare {
         let sink = Object {
             id: ObjectId::new(1),
             name: ObjectName::new("db").unwrap(),
             created: Timestamp::new(0),
-            spec: ObjectSpec::new(ObjectKind::Sink, Vec::new()),
+            spec: ObjectSpec::new(ObjectKind::Sink, topics),
         };
         let holding = Holding {
             publisher: Publisher {
@@ -304,6 +313,21 @@ mod tests {
         let share = share_of(Some(&TenantId::new(1).qualify("fleet")), None);
         assert_eq!(share.user.as_deref(), Some("(deleted):fleet"));
         assert_eq!(share.remedy, None);
+    }
+
+    #[test]
+    fn client_id_cannot_name_a_tenant_in_a_sink_over_all_tenants() {
+        let filter = TopicFilter::new("t/#").unwrap().for_all_tenants().unwrap();
+        let share = share_in(vec![filter.clone()], None, Some("default:a"));
+        assert_eq!(share.client.as_deref(), Some("default:default:a"));
+        let remedy = share.remedy.unwrap();
+        assert!(remedy.contains("ban add client:default:a`"), "{remedy}");
+        assert!(remedy.contains("--client default:default:a`"), "{remedy}");
+
+        let share = share_in(vec![filter], None, Some("aa:bb"));
+        assert_eq!(share.client.as_deref(), Some("aa:bb"));
+        let share = share_of(None, Some("default:a"));
+        assert_eq!(share.client.as_deref(), Some("default:a"));
     }
 
     #[test]
