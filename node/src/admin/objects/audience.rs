@@ -1,7 +1,7 @@
 //! Which objects a caller sees, and how it names the publishers of their messages.
 
 use quorate_admin::api::{MessageSelector, Problem};
-use quorate_model::access::Tenants;
+use quorate_model::access::{TenantName, Tenants};
 use quorate_model::ids::TenantId;
 use quorate_model::message_log::objects::MessageFilter;
 use quorate_model::object::Object;
@@ -20,10 +20,17 @@ pub(super) fn local_tenants(node: &LocalNode) -> Result<Tenants, Problem> {
     node.view(|view| view.policy().tenants().clone())
 }
 
+/// Splits `TENANT:NAME` if there is such a tenant, which may be the default one.
+pub(super) fn split_tenant<'a>(tenants: &Tenants, text: &'a str) -> Option<(TenantId, &'a str)> {
+    let (prefix, name) = text.split_once(TenantName::SEPARATOR)?;
+    Some((tenants.id_of(prefix)?, name))
+}
+
 /// Whose messages an operation is about.
 pub(super) enum Audience {
     Tenant(TenantId),
-    /// A publisher outside the default tenant is selected as `TENANT:NAME`.
+    /// A publisher outside the default tenant is selected as `TENANT:NAME`. One within it can be
+    /// selected as `default:NAME`, and must be if its name starts with that of a tenant.
     AllTenants(Tenants),
 }
 
@@ -48,7 +55,9 @@ impl Audience {
     fn stored_name(&self, given: &str) -> Result<String, Problem> {
         let (owner, name) = match self {
             Self::Tenant(owner) => (*owner, given),
-            Self::AllTenants(tenants) => tenants.split_login(given),
+            Self::AllTenants(tenants) => {
+                split_tenant(tenants, given).unwrap_or((TenantId::DEFAULT, given))
+            }
         };
         if tenant::is_qualified(name) {
             return Err(Problem::usage("no user or client can have that name"));

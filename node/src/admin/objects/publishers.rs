@@ -6,11 +6,12 @@
 use quorate_admin::api::{Entity, EntityKind, PublisherShare};
 use quorate_connectors::original_client;
 use quorate_core::MAX_PUBLISHER_NAME_BYTES;
-use quorate_model::access::Tenants;
+use quorate_model::access::{TenantName, Tenants};
 use quorate_model::ids::TenantId;
 use quorate_model::object::{Holding, Object, ObjectName, ObjectStatus, ObjectUsage, Publisher};
 use quorate_model::tenant;
 
+use super::audience::split_tenant;
 use crate::terminal::{escape_backquotes, shell_word};
 
 const NAME_TOO_LONG: &str = "Its name is too long to be shown in a command.";
@@ -46,6 +47,26 @@ impl Naming<'_> {
         Some(format!("quorate --tenant {name} {words}"))
     }
 
+    /// In a sink over all tenants, the default tenant's client `acme:a` becomes `default:acme:a`.
+    /// Otherwise a purge of its messages would remove those of the client `a` of the tenant `acme`.
+    fn disambiguate(self, object: &Object, holding: &Holding) -> Holding {
+        let spans_tenants = object.spec.spans_tenants();
+        let rename = |stored: &String| {
+            let is_default = TenantId::of(stored).is_default();
+            if spans_tenants && is_default && split_tenant(self.tenants, stored).is_some() {
+                return format!("{}{}{stored}", TenantName::DEFAULT, TenantName::SEPARATOR);
+            }
+            stored.clone()
+        };
+        Holding {
+            publisher: Publisher {
+                principal: holding.publisher.principal.as_ref().map(rename),
+                client_id: holding.publisher.client_id.as_ref().map(rename),
+            },
+            percent: holding.percent,
+        }
+    }
+
     /// A command that selects the publisher's messages in `object`.
     fn object_command(self, object: &Object, verb: &str, publisher: &Publisher) -> Option<String> {
         let viewer = object.name.tenant();
@@ -61,9 +82,10 @@ pub(in crate::admin) fn message_share(
     holding: &Holding,
     naming: Naming<'_>,
 ) -> PublisherShare {
-    let purge = naming.object_command(object, "purge", &holding.publisher);
+    let selected = naming.disambiguate(object, holding);
+    let purge = naming.object_command(object, "purge", &selected.publisher);
     let remedy = stop_remedy(&holding.publisher, purge.as_deref(), naming);
-    share(holding, remedy, naming)
+    share(&selected, remedy, naming)
 }
 
 /// A share of the delayed messages.
@@ -85,13 +107,14 @@ pub(in crate::admin) fn dead_letter_share(
     holding: &Holding,
     naming: Naming<'_>,
 ) -> PublisherShare {
-    let command = naming.object_command(object, "dead-letters", &holding.publisher);
-    let remedy = if has_cut_name(&holding.publisher) {
+    let selected = naming.disambiguate(object, holding);
+    let command = naming.object_command(object, "dead-letters", &selected.publisher);
+    let remedy = if has_cut_name(&selected.publisher) {
         Some(NAME_TOO_LONG.to_owned())
     } else {
         command.map(|command| format!("`{command}` selects only this publisher's dead letters."))
     };
-    share(holding, remedy, naming)
+    share(&selected, remedy, naming)
 }
 
 fn share(holding: &Holding, remedy: Option<String>, naming: Naming<'_>) -> PublisherShare {
