@@ -79,7 +79,7 @@ impl Shedder {
                 used_bytes = usage.used,
                 limit_bytes = usage.limit,
                 clients = holders.len() - offline,
-                largest = %sessions[largest.key].session.client_id(),
+                largest = ?sessions[largest.key].session.client_id().as_str(),
                 largest_bytes = *bytes,
                 "nearing node.max_memory; disconnecting the clients that hold the most memory"
             );

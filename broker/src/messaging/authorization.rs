@@ -360,7 +360,11 @@ fn reload(
     if entry.connection.is_none() || is_authenticated(shared, &policy, entry.access.identity()) {
         return true;
     }
-    tracing::debug!(%client, "disconnecting client: its credentials are no longer valid");
+    let client = client.as_str();
+    tracing::debug!(
+        ?client,
+        "disconnecting client: its credentials are no longer valid"
+    );
     sessions.disconnect(session, ReasonCode::NotAuthorized, connections, turn);
     false
 }

@@ -136,8 +136,11 @@ impl LifecycleHandler<'_> {
             return;
         }
         if entry.connection.is_some() && entry.access.expires() <= self.turn.now() {
-            let client = entry.session.client_id();
-            tracing::debug!(%client, "disconnecting client: its credentials have expired");
+            let client = entry.session.client_id().as_str();
+            tracing::debug!(
+                ?client,
+                "disconnecting client: its credentials have expired"
+            );
             return self.disconnect(session, DisconnectReason::new(ReasonCode::NotAuthorized));
         }
         if let Some(key) = self.sessions[session].connection

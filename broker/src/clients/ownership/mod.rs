@@ -569,8 +569,8 @@ impl OwnershipHandler<'_> {
                 self.turn.emit(Effect::PublishEvent(will.will.message));
             }
             Some(Reply::Rejected(rejection)) => {
-                let client = &will.will.client;
-                tracing::debug!(%client, %rejection, "will not published: request rejected");
+                let client = will.will.client.as_str();
+                tracing::debug!(?client, %rejection, "will not published: request rejected");
                 if !self.releases.is_will_active(&will.id()) {
                     self.end_will(&will.id());
                 }
