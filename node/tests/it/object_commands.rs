@@ -474,6 +474,11 @@ fn declarations_are_applied_from_the_configuration_and_by_command() {
     }
     let file = dir.path().join("streams.toml");
     let apply = format!("apply {}", file.display());
+    for blank in ["", "\n"] {
+        fs::write(&file, blank).unwrap();
+        assert_fails(&node, &format!("{apply} --prune --yes"), "is empty");
+    }
+    assert_eq!(total("queue"), 2);
     fs::write(&file, format!("{text}max_age = 'never'")).unwrap();
     assert_fails(&node, &apply, "line 2998: invalid max_age");
     fs::write(&file, text).unwrap();
