@@ -73,6 +73,11 @@ async fn import_declarations(
     QueryParams(options): QueryParams<ApplyOptions>,
     text: String,
 ) -> Result<Json<ApplyPlan>, Problem> {
+    // A pipeline whose earlier command has failed must not delete every object.
+    if options.prune && text.trim().is_empty() {
+        let error = "the file is empty, so pruning would delete every object";
+        return Err(Problem::usage(error).with_hint("to declare nothing, leave a comment in it"));
+    }
     let mut declared = blocking(move || DeclaredObjects::parse_in(scope, &text)).await?;
     declared.fit_into(local_tenants(&node)?.quotas(scope.tenant));
     apply(&node, &caller, scope, &declared, options, Occasion::Change)

@@ -139,7 +139,7 @@ def test_file_creates_and_prunes_a_stream_with_its_sink(rig, webhook):
     file.write_text(rig.node.cli("export"))
     assert rig.node.query("apply", file)["changes"] == []
     assert "reads this stream" in execute(rig.node, "stream", "delete", "all", yes=True).stderr
-    file.write_text("")
+    file.write_text("# No objects.")
     assert len(rig.node.query("apply", file, "--prune", "--yes")["changes"]) == 2
 
 
