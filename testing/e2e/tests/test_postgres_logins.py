@@ -287,6 +287,10 @@ def test_client_id_that_names_a_client_must_be_spelled_as_in_its_row(node, postg
         use(node, postgres, user_query=query, acl_query=rules, algorithm="plain")
         assert login(node, "any", client_id="42") == ACCEPTED, columns
         assert login(node, "any", client_id="042") == NOT_AUTHORIZED, columns
+    # The guide's form for a table that has no client IDs.
+    query = "SELECT password_hash, ${clientid}::text AS clientid FROM numbered WHERE id = 42"
+    use(node, postgres, user_query=query, acl_query=rules, algorithm="plain")
+    assert login(node, "any", client_id="other") == ACCEPTED
 
 
 def test_tenant_column_chooses_the_tenant(node, postgres):
