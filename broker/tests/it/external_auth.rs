@@ -274,7 +274,7 @@ fn keys_are_rotated_while_clients_stay_connected() {
     broker.broker().configurator().reload_files().unwrap_err();
     broker.connect(&guest("e", &token("third")));
 
-    // A retry reads the file only until it has loaded.
+    // Once the secret's file has loaded, later retries do not read it again.
     let retry = || broker.broker().configurator().reload_stale_files();
     retry().unwrap_err();
     std::fs::write(&file, "fourth").unwrap();

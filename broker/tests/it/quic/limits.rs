@@ -184,7 +184,7 @@ fn quic_attempts_from_unproved_addresses_do_not_use_up_the_connect_rate() {
         listener.max_connect_rate = Some(NonZeroU32::MIN);
     });
     let host = fixture.open();
-    // The host's datagrams are passed on from a socket that reads no response.
+    // Imitates a forged address: the flood is relayed from a socket that never answers a Retry.
     let [trap, forger] = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
     trap.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     // In order of arrival, these would take 60 s.
