@@ -76,6 +76,20 @@ fn refusal_concerns_one_filter_and_ends_with_its_route() {
 }
 
 #[test]
+fn filter_stays_refused_while_an_object_shard_lacks_disk() {
+    let mut cluster = TestCluster::formed();
+    let epoch = cluster.grant(1, "a", session(None, 60)).epoch;
+    cluster.run(subscribe("a", epoch, "t", QoS::AtLeastOnce));
+    for position in 0..3 {
+        cluster.accepts(Command::RaiseAlarm(LogAlarm::no_disk_for_objects(position)));
+    }
+    assert!(!cluster.state.view().refuses_any_filter());
+
+    cluster.accepts(Command::RaiseAlarm(LogAlarm::RefusedFilter(filter("t"))));
+    assert!(cluster.state.view().refuses_filter(&filter("t")));
+}
+
+#[test]
 fn full_history_drops_its_oldest_cleared_alarm() {
     let period = |raised: u64| AlarmPeriod {
         id: AlarmId {
