@@ -426,8 +426,12 @@ impl ClusterView {
     }
 
     pub fn refuses_any_filter(&self) -> bool {
-        // These alarms sort after all others.
-        let last = self.tables.alarms.last();
+        // Only `NoDiskForObjectsIn` sorts after these alarms, and its positions start at 1.
+        let alarms = &self.tables.alarms;
+        let mut last = alarms.last();
+        if matches!(last, Some((LogAlarm::NoDiskForObjectsIn(_), ()))) {
+            last = alarms.last_up_to(&LogAlarm::NoDiskForObjectsIn(0));
+        }
         matches!(last, Some((LogAlarm::RefusedFilter(_), ())))
     }
 

@@ -147,7 +147,7 @@ fn refuses_for_full_log(view: &ClusterView) -> bool {
         return false;
     }
     let tenants = view.policy().tenants();
-    // The refused filters sort last, and can be many.
+    // The refused filters sort after the alarms of interest, and can be many.
     let alarms = view.alarms();
     let mut alarms = alarms.take_while(|alarm| !matches!(alarm, LogAlarm::RefusedFilter(_)));
     alarms.any(|alarm| match alarm {

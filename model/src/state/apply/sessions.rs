@@ -268,7 +268,7 @@ pub(super) fn remove_route_ref(tx: &mut Transaction<'_>, holder: NodeId, filter:
     debug_assert!(tx.view.has_route(holder, filter));
     let route_refs = &mut tx.core.clients.stored.route_refs;
     if !route_refs.remove_extra(holder, filter) {
-        if holder == NodeId::LOG && tx.view.refuses_filter(filter) {
+        if holder == NodeId::LOG && refusal_ends_with_route(tx, filter) {
             let alarm = LogAlarm::RefusedFilter(filter.clone());
             tx.emit(Change::AlarmCleared(alarm));
         }
@@ -276,6 +276,14 @@ pub(super) fn remove_route_ref(tx: &mut Transaction<'_>, holder: NodeId, filter:
         let filter = filter.clone();
         tx.emit(Change::RouteRemoved { node, filter });
     }
+}
+
+/// Cluster version 4 keeps the alarm while `NoDiskForObjectsIn` is raised, and all cores must apply
+/// an entry alike. The accountant clears it then.
+fn refusal_ends_with_route(tx: &Transaction<'_>, filter: &TopicFilter) -> bool {
+    let last = tx.view.tables.alarms.last();
+    let is_kept = matches!(last, Some((LogAlarm::NoDiskForObjectsIn(_), ())));
+    !is_kept && tx.view.refuses_filter(filter)
 }
 
 /// Checks that the sender owns the client under `epoch` and that the session exists.
