@@ -90,6 +90,20 @@ fn filter_stays_refused_while_an_object_shard_lacks_disk() {
 }
 
 #[test]
+fn snapshot_with_a_refusal_that_outlived_its_route_is_restored() {
+    let mut cluster = TestCluster::formed();
+    let epoch = cluster.grant(1, "a", session(None, 60)).epoch;
+    cluster.run(subscribe("a", epoch, "t", QoS::AtLeastOnce));
+    let refusal = LogAlarm::RefusedFilter(filter("t"));
+    cluster.accepts(Command::RaiseAlarm(refusal.clone()));
+    cluster.accepts(Command::RaiseAlarm(LogAlarm::no_disk_for_objects(1)));
+
+    cluster.run(unsubscribe("a", epoch, "t"));
+    let restored = cluster.snapshot_round_trip();
+    assert!(restored.view().has_alarm(&refusal));
+}
+
+#[test]
 fn full_history_drops_its_oldest_cleared_alarm() {
     let period = |raised: u64| AlarmPeriod {
         id: AlarmId {
