@@ -20,7 +20,7 @@ pub enum LogAlarm {
     /// The first object shard refuses messages, to leave the rest of the disk to sessions.
     NoDiskForObjects,
     /// Brokers refuse the messages for this route of the log, because a consumer that may lose
-    /// none holds too many. The alarm ends with the route.
+    /// none holds too many. The alarm ends with the route, unless `NoDiskForObjectsIn` is raised.
     RefusedFilter(TopicFilter),
     /// `NoDiskForObjects`, for any other object shard.
     NoDiskForObjectsIn(u8),

@@ -2,6 +2,7 @@
 //! and are checked when a snapshot is restored. `client_check` has those that involve clients.
 
 use crate::admin::Holder;
+use crate::cluster::alarm::LogAlarm;
 use crate::cluster::token::TokenRole;
 use crate::limits::{MAX_AUTHORITIES, MAX_CORES, MAX_EVENTS, MAX_TOKENS};
 use crate::state::Progress;
@@ -77,11 +78,13 @@ fn ownership_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     None
 }
 
-/// Every alarm concerns an existing member or route.
+/// An alarm about a member ends with it. A refused filter can outlive its route: see
+/// `refusal_ends_with_route`.
 fn alarm_violation(view: &ViewTables) -> Option<String> {
-    let mut alarms = view.alarms.iter().map(|(alarm, ())| alarm);
+    let alarms = view.alarms.iter().map(|(alarm, ())| alarm);
+    let mut alarms = alarms.filter(|alarm| !matches!(alarm, LogAlarm::RefusedFilter(_)));
     let alarm = alarms.find(|alarm| !view.has_subject_of(alarm))?;
-    Some(format!("alarm {alarm:?} concerns no member or route"))
+    Some(format!("alarm {alarm:?} concerns no member"))
 }
 
 /// The number of join tokens is bounded. Only tokens for cores are single-use, so only they record

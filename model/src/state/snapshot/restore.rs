@@ -492,9 +492,9 @@ mod tests {
                 };
                 state.core.add_group(&filter("$share/g/t"), group);
             },
-            // An alarm for a route that does not exist.
+            // An alarm for a member that does not exist.
             |state| {
-                let change = Change::AlarmRaised(LogAlarm::RefusedFilter(filter("t")));
+                let change = Change::AlarmRaised(LogAlarm::FullDisk(NodeId::new(9)));
                 state.view.apply_change(&change);
             },
             // Too many cores.
