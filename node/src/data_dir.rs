@@ -119,6 +119,17 @@ impl DataDir {
         }
     }
 
+    /// Changes the owner of the directory, and of what a restore has written there. It may be a
+    /// directory such as `/var/lib`, whose other contents belong to other programs.
+    pub(crate) fn set_owner(&self, (user, group): (u32, u32)) -> io::Result<()> {
+        let mut paths = self.stores()?;
+        paths.extend([self.identity_file(), self.path.join(LOCK_FILE)]);
+        for path in paths {
+            change_owner(&path, (user, group))?;
+        }
+        lchown(&self.path, Some(user), Some(group))
+    }
+
     /// Exchanges two stores, each with its message log, in one atomic step.
     pub(crate) fn swap_stores(&self, node: NodeId, other: NodeId) -> Result<(), DiskError> {
         let path = self.store_path(node);
@@ -405,7 +416,7 @@ pub(crate) fn inherited_owner(path: &Path) -> Option<(u32, u32)> {
 
 /// Changes the owner of `path` and of all that is below it, without following links. A directory is
 /// changed after its contents, so that the new owner cannot interfere.
-pub(crate) fn change_owner(path: &Path, (user, group): (u32, u32)) -> io::Result<()> {
+fn change_owner(path: &Path, (user, group): (u32, u32)) -> io::Result<()> {
     if path.symlink_metadata()?.is_dir() {
         for entry in fs::read_dir(path)? {
             change_owner(&entry?.path(), (user, group))?;
@@ -592,6 +603,30 @@ mod tests {
             assert!(errors.contains("use the data directory"), "{errors}");
             assert_eq!(fs::read(dir.identity_file()).unwrap(), old);
         }
+    }
+
+    #[test]
+    fn files_of_other_programs_keep_their_owner() {
+        // Only root can give files away.
+        if !rustix::process::geteuid().is_root() {
+            return;
+        }
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(temp_dir.path()).unwrap();
+        dir.save_identity(&identity(1).encode()).unwrap();
+        let messages = dir.message_log_path(NodeId::new(1));
+        let foreign = dir.path().join("postgresql");
+        for path in [&messages, &foreign] {
+            fs::create_dir_all(path).unwrap();
+        }
+
+        dir.set_owner((1_000, 1_000)).unwrap();
+        let owner = |path: &Path| path.metadata().unwrap().uid();
+        assert_eq!(owner(dir.path()), 1_000);
+        assert_eq!(owner(&dir.identity_file()), 1_000);
+        assert_eq!(owner(&dir.path().join(LOCK_FILE)), 1_000);
+        assert_eq!(owner(&messages), 1_000);
+        assert_eq!(owner(&foreign), 0);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use super::info::{BackupInfo, warn_of};
 use crate::admin::{problems, summary};
 use crate::cli::progress::{Meter, size};
 use crate::cli::prompt::ask;
-use crate::data_dir::{DataDir, change_owner, inherited_owner, set_private_umask};
+use crate::data_dir::{DataDir, inherited_owner, set_private_umask};
 use crate::platform::OsPlatform;
 use crate::terminal::{Failure, Output};
 
@@ -102,7 +102,7 @@ pub(super) fn restore(
         .with_hint("pass a new directory with --dir, on a disk with enough space"),
         error => to_problem(path, &error),
     })?;
-    let changed = owner.map_or(Ok(()), |owner| change_owner(platform.dir().path(), owner));
+    let changed = owner.map_or(Ok(()), |owner| platform.dir().set_owner(owner));
     changed.map_err(|error| {
         Problem::new(
             Code::Configuration,
