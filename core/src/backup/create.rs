@@ -54,13 +54,15 @@ async fn open(context: &NodeContext, core: &Core, source: &Source) -> Result<Bac
     let started = clock_offset.to_wall(core.entry_time());
     let read = core.read(|state| {
         let view = state.view();
-        Some((view.cluster()?.clone(), view.log_layout()?.shard_count()))
+        let count = view.log_layout()?.shard_count();
+        let shards = copy_order(count, |shard| view.is_object_shard(shard));
+        Some((view.cluster()?.clone(), shards))
     });
     let read = read.await.map_err(|error| error.to_string())?;
     let (cluster, shards) = read.value.ok_or("the cluster is not formed yet")?;
     // This notes the sources' positions, which must not be ahead of the shards.
     source.start(core.node()).await?;
-    for shard in 0..shards {
+    for shard in shards {
         let opened = open_shard(core, source, shard).await;
         opened.map_err(|error| format!("cannot copy shard {shard}: {error}"))?;
     }
@@ -74,6 +76,15 @@ async fn open(context: &NodeContext, core: &Core, source: &Source) -> Result<Bac
         release: context.settings.version.clone(),
         started,
     })
+}
+
+/// A delayed message, or one in a republishing sink, leaves its shard once the session shards
+/// have stored it. If those were copied first, it could be in neither copy. The lowest object shard
+/// has the delayed messages, which also go to the other object shards.
+fn copy_order(count: u8, is_object_shard: impl Fn(u8) -> bool) -> Vec<u8> {
+    let mut shards = Vec::from_iter(0..count);
+    shards.sort_by_key(|shard| !is_object_shard(*shard));
+    shards
 }
 
 async fn start_and_open(source: &Source, group: RaftGroup, core: NodeId) -> Result<(), String> {
@@ -125,4 +136,15 @@ async fn stream(
         Err(error) => tracing::warn!(%error, "backup failed"),
     }
     send(encoder.finish(result)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn object_shards_are_copied_before_session_shards() {
+        let order = copy_order(6, |shard| [2, 5].contains(&shard));
+        assert_eq!(order, [2, 5, 0, 1, 3, 4]);
+    }
 }
