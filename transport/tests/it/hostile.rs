@@ -87,6 +87,39 @@ async fn idle_join_connections_are_evicted_for_a_new_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn join_connection_whose_request_was_dropped_is_evicted() {
+    let (handler, _running) = HangingHandler::create();
+    let (_peer, target) = start_pair_with(|node| {
+        node.handler = handler;
+        node.config.limits.max_join_connections = 1;
+    });
+    let options = TlsOptions {
+        trust: quorate_outbound::Trust::AnyCertificate,
+        identity: None,
+    };
+    let mut tls = options.client_config().unwrap();
+    tls.alpn_protocols = vec![b"quorate-admission/11".to_vec()];
+    let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
+    let endpoint = quinn::Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
+    let connecting = endpoint.connect_with(config, target.address.parse().unwrap(), "node");
+    let attacker = connecting.unwrap().await.unwrap();
+
+    // The server cannot write its first response, and so drops the stream with the second request.
+    let (mut send, mut receive) = attacker.open_bi().await.unwrap();
+    receive.stop(0_u32.into()).unwrap();
+    let preface: &[u8] = b"QRST\x01\x01\0\0";
+    let answered: &[u8] = b"\0\0\0\0\x01\0\0\0\x01\0\0\0\0\0\0\0";
+    let hanging: &[u8] = b"\x01\0\0\0\x01\0\0\0\x02\0\0\0\0\0\0\0?";
+    let bytes = [preface, answered, hanging].concat();
+    send.write_all(&bytes).await.unwrap();
+    send.stopped().await.unwrap();
+
+    let connection = join(&target, Trust::AnyCa).await.unwrap();
+    connection.call(Bytes::new(), HANG_TIMEOUT).await.unwrap();
+    assert_contains(&attacker.closed().await, "evicted");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn join_connection_is_closed_after_too_many_requests() {
     let (peer, target) = start_pair();
     let connection = join(&target, Trust::AnyCa).await.unwrap();
