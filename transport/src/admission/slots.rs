@@ -4,7 +4,7 @@
 //! idle connections cannot lock out a joining node.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -28,10 +28,14 @@ pub(crate) struct AdmissionSlots {
 #[derive(Debug)]
 struct SlotOccupant {
     quic: quinn::Connection,
-    /// Set while a request is being served, which protects the connection from eviction.
-    is_busy: AtomicBool,
+    /// The requests being served, which protect the connection from eviction.
+    running_requests: AtomicU32,
     request_count: AtomicU32,
 }
+
+/// Counts a request as running until dropped. The caller can have a request dropped unfinished, by
+/// stopping its stream.
+struct RunningRequest(Arc<SlotOccupant>);
 
 /// Guard that frees a connection's slot when dropped.
 #[derive(Debug)]
@@ -58,14 +62,14 @@ impl AdmissionSlots {
         if occupants.len() >= capacity {
             let idle_index = occupants
                 .iter()
-                .position(|occupant| !occupant.is_busy.load(Ordering::SeqCst))?;
+                .position(|occupant| occupant.running_requests.load(Ordering::SeqCst) == 0)?;
             let evicted = occupants.remove(idle_index);
             let reason = "idle join connection evicted to make room for another";
             close(&evicted.quic, CloseCode::Refused, reason);
         }
         let occupant = Arc::new(SlotOccupant {
             quic,
-            is_busy: AtomicBool::new(false),
+            running_requests: AtomicU32::new(0),
             request_count: AtomicU32::new(0),
         });
         occupants.push(Arc::clone(&occupant));
@@ -83,11 +87,22 @@ impl Serve for TrackedHandler {
             // The connection is closed, so no response can be sent.
             return std::future::pending().boxed();
         }
-        occupant.is_busy.store(true, Ordering::SeqCst);
+        let running = RunningRequest::start(occupant);
         let response = self.handler.serve(caller, service, request);
-        response
-            .inspect(move |_| occupant.is_busy.store(false, Ordering::SeqCst))
-            .boxed()
+        response.inspect(move |_| drop(running)).boxed()
+    }
+}
+
+impl RunningRequest {
+    fn start(occupant: Arc<SlotOccupant>) -> Self {
+        occupant.running_requests.fetch_add(1, Ordering::SeqCst);
+        Self(occupant)
+    }
+}
+
+impl Drop for RunningRequest {
+    fn drop(&mut self) {
+        self.0.running_requests.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
