@@ -210,6 +210,11 @@ impl Query {
         }
     }
 
+    /// A new member needs these responses also from a node that has yet to learn of it.
+    pub(super) const fn is_open_to_non_members(&self) -> bool {
+        matches!(self, Self::Report | Self::FilesExamined)
+    }
+
     pub(super) const fn is_privileged(&self) -> bool {
         if let Self::InTenant { query, .. } = self {
             return query.is_privileged();

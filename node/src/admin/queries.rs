@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_core::DiscardMode;
 use quorate_model::admin::PUBLISH_ACTION;
 use quorate_model::ids::{NodeId, ObjectId, Revision, TenantId};
+use quorate_model::state::view::ClusterView;
 use quorate_transport::KnownPeer;
 
 use super::caller::Caller;
@@ -23,6 +24,12 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
     let Some(query) = query.filter(|query| is_trusted || !query.is_privileged()) else {
         return Bytes::new();
     };
+    if let Some(peer) = &from
+        && !query.is_open_to_non_members()
+        && node.view(|view| is_outsider(view, peer)).unwrap_or(false)
+    {
+        return Bytes::new();
+    }
     match query {
         Query::Report => encode(&report::local_report(node)),
         Query::Findings => encode(&Ok(check::local_findings(node))),
@@ -140,6 +147,17 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
     }
 }
 
+/// Whether `view` shows that `peer` is not a member. A certificate outlives its membership, and a
+/// replicant's handshake refuses only the nodes whose removal it has seen.
+///
+/// A view that lacks its own node is still catching up, and cannot tell.
+fn is_outsider(view: &ClusterView, peer: &KnownPeer) -> bool {
+    let local_member = view.local_node().and_then(|node| view.member(node));
+    // A certificate from an external CA proves only the name.
+    let member = view.member(peer.node);
+    local_member.is_some() && member.is_none_or(|member| member.name != peer.name)
+}
+
 /// Returns an empty response for a query that does not concern one tenant.
 async fn answer_in_tenant(node: &LocalNode, tenant: TenantId, query: Query) -> Bytes {
     match query {
@@ -198,5 +216,60 @@ async fn answer_in_tenant(node: &LocalNode, tenant: TenantId, query: Query) -> B
         }
         Query::Publish(request) => encode(&publish::publish_locally(node, tenant, &request).await),
         _ => Bytes::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::cluster::lease::Lease;
+    use quorate_model::cluster::member::{Liveness, Member, NODE_KEY_BYTES, Roles};
+    use quorate_model::cluster::node_name::NodeName;
+    use quorate_model::ids::Incarnation;
+    use quorate_model::state::change::Change;
+
+    use super::*;
+
+    fn peer(id: u64, name: &str) -> KnownPeer {
+        KnownPeer {
+            node: NodeId::new(id),
+            incarnation: Incarnation::new(1),
+            name: NodeName::new(name).unwrap(),
+            roles: Roles::Replicant,
+            protocol: 4,
+        }
+    }
+
+    fn admit(view: &mut ClusterView, peer: &KnownPeer) {
+        view.apply_change(&Change::MemberSet(Member {
+            id: peer.node,
+            name: peer.name.clone(),
+            roles: peer.roles,
+            key: [0; NODE_KEY_BYTES],
+            addresses: Vec::new(),
+            version: String::new(),
+            max_version: 4,
+            memory_limit: None,
+            incarnation: peer.incarnation,
+            liveness: Liveness::Up,
+            lease: Lease::default(),
+            retiring: false,
+        }));
+    }
+
+    #[test]
+    fn removed_node_and_impostor_are_outsiders() {
+        let local = peer(1, "local@host");
+        let other = peer(2, "other@host");
+        let mut view = ClusterView::new(1);
+        view.set_local_node(local.node);
+        assert!(!is_outsider(&view, &other), "the view is catching up");
+
+        admit(&mut view, &local);
+        admit(&mut view, &other);
+        assert!(!is_outsider(&view, &other));
+        assert!(is_outsider(&view, &peer(2, "impostor@host")));
+
+        view.apply_change(&Change::MemberRemoved { node: other.node });
+        assert!(is_outsider(&view, &other));
     }
 }
