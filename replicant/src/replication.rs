@@ -332,7 +332,11 @@ impl Replication<'_> {
 
     /// Applies the changes in `update` to the view, and passes its notices to the broker.
     fn process_update(&self, mut update: FeedUpdate) -> Result<(), Divergence> {
-        self.view.apply(&update, self.identity.origin().node)?;
+        let removed = self.view.apply(&update, self.identity.origin().node)?;
+        // Membership is checked only when a stream of messages is opened.
+        for node in removed {
+            self.transport.disconnect(node);
+        }
         if !update.notices.is_empty() {
             let notices = std::mem::take(&mut update.notices);
             self.settings.observer.notices(notices);
@@ -376,10 +380,19 @@ impl Replication<'_> {
         let restored = restoring.finish().map_err(Interruption::upstream_failed)?;
         self.status.advance(StageEvent::SnapshotFetched);
         self.status.update_readiness();
+        let missing = self.view.read(|view| {
+            let members = view.members().map(|member| member.id);
+            let missing = members.filter(|id| restored.view.member(*id).is_none());
+            missing.collect::<Vec<_>>()
+        });
         if !self.view.install(restored, node) {
             return Err(Interruption::UpstreamFailed(String::from(
                 "the core's snapshot is older than this node's view",
             )));
+        }
+        // The snapshot has skipped their removal.
+        for member in missing.unwrap_or_default() {
+            self.transport.disconnect(member);
         }
         Ok(())
     }

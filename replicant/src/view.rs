@@ -134,13 +134,17 @@ impl View {
         self.applied.send_replace(Revision::default());
     }
 
-    /// Applies changes received from the upstream core. Fails if the view no longer matches the
-    /// core's.
-    pub(crate) fn apply(&self, update: &FeedUpdate, local_node: NodeId) -> Result<(), Divergence> {
-        {
+    /// Applies changes received from the upstream core, and returns the members that they remove.
+    /// Fails if the view no longer matches the core's.
+    pub(crate) fn apply(
+        &self,
+        update: &FeedUpdate,
+        local_node: NodeId,
+    ) -> Result<Vec<NodeId>, Divergence> {
+        let removed = {
             let mut replica = self.replica.write();
             let Some(replica) = &mut *replica else {
-                return Ok(());
+                return Ok(Vec::new());
             };
             let effects = replica.apply(update)?;
             tracing::trace!(
@@ -152,8 +156,8 @@ impl View {
             if effects.members_changed {
                 self.update_members(replica.view(), local_node);
             }
-            for node in effects.removed {
-                self.directory.mark_removed(node);
+            for node in &effects.removed {
+                self.directory.mark_removed(*node);
             }
             if effects.catalog_changed {
                 self.observer.catalog_changed(replica.view());
@@ -161,9 +165,10 @@ impl View {
             for tenant in effects.access_tenants {
                 self.observer.access_changed(replica.view(), tenant);
             }
-        }
+            effects.removed
+        };
         self.applied.send_replace(update.revision);
-        Ok(())
+        Ok(removed)
     }
 
     fn update_members(&self, view: &ClusterView, local_node: NodeId) {
@@ -284,6 +289,8 @@ fn raise(value: &watch::Sender<Revision>, revision: Revision) {
 #[cfg(test)]
 mod tests {
     use futures::future::BoxFuture;
+    use quorate_model::protocol::feed::encode_changes;
+    use quorate_model::state::change::Change;
     use quorate_model::state::notice::Notice;
 
     use super::*;
@@ -305,6 +312,17 @@ mod tests {
         fn is_broker_hung(&self) -> bool {
             false
         }
+    }
+
+    #[test]
+    fn update_returns_the_members_that_it_removes() {
+        let local_node = NodeId::new(1);
+        let node = NodeId::new(2);
+        let view = View::new(Arc::new(NoBroker), Arc::default());
+        assert!(view.install(restored(5), local_node));
+        let changes = encode_changes(&vec![Change::MemberRemoved { node }]);
+        let removal = update(6, vec![changes], None);
+        assert_eq!(view.apply(&removal, local_node), Ok(vec![node]));
     }
 
     #[test]
