@@ -427,7 +427,31 @@ fn with_parameters(path: impl Into<String>, parameters: &[Parameter<'_>]) -> Str
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::UnixListener;
+
     use super::*;
+
+    #[tokio::test]
+    async fn response_can_hold_the_largest_message_with_every_byte_escaped() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("admin.sock");
+        let listener = UnixListener::bind(&socket).unwrap();
+        let body = r"\u0000".repeat(5 << 20);
+        let length = body.len();
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut lines = BufReader::new(&mut stream).lines();
+            while !lines.next_line().await.unwrap().unwrap().is_empty() {}
+            let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n");
+            stream.write_all(head.as_bytes()).await.unwrap();
+            stream.write_all(body.as_bytes()).await.unwrap();
+        });
+        let client = AdminClient::unix(socket);
+        let path = "/api/v1/delayed";
+        let exchange = client.exchange(Method::GET, path, JSON, Vec::new(), WRITE_TIMEOUT, None);
+        assert_eq!(exchange.await.unwrap().body.len(), length);
+    }
 
     fn hint_for(status: StatusCode, code: Code) -> String {
         let problem = Problem::new(code, "refused").with_hint("the node's hint");
