@@ -26,9 +26,9 @@ use crate::problem::{Code, Problem};
 use crate::secret::Secret;
 use crate::socket_path;
 
-/// Large enough for the longest membership history (1,000 events), or for the status of a cluster
-/// with tens of thousands of nodes.
-const MAX_RESPONSE_BYTES: usize = 8 * 1024 * 1024;
+/// Large enough for any page of messages. Its last one can have 5 MiB, and JSON takes six bytes for
+/// a control character.
+const MAX_RESPONSE_BYTES: usize = 48 * 1024 * 1024;
 
 /// Timeout for requests that only read state.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
