@@ -23,6 +23,9 @@ use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::members::Query;
 use crate::admin::scope::Scope;
 
+/// Limits the client IDs and filters in a list. Clients choose them, and each can have 64 KiB.
+const MAX_NAME_BYTES: usize = 2 << 20;
+
 pub(super) fn router() -> Router {
     Router::new().routes(routes!(list_subscribers))
 }
@@ -62,9 +65,27 @@ async fn all_subscribers(
         all.subscribers.extend(list.subscribers);
         all.total += list.total;
     }
+    omit_longest(&mut all.subscribers, |info| {
+        info.client.len() + info.subscription.filter.len()
+    });
     all.subscribers.sort_by(|a, b| a.client.cmp(&b.client));
     all.subscribers.truncate(limit);
     Ok(all)
+}
+
+/// Removes the rows with the longest names until the others fit `MAX_NAME_BYTES`. If it removes
+/// any, the order of the others changes.
+fn omit_longest<T>(rows: &mut Vec<T>, name_bytes: fn(&T) -> usize) {
+    let mut total: usize = rows.iter().map(name_bytes).sum();
+    if total <= MAX_NAME_BYTES {
+        return;
+    }
+    rows.sort_by_key(name_bytes);
+    while total > MAX_NAME_BYTES
+        && let Some(longest) = rows.pop()
+    {
+        total -= name_bytes(&longest);
+    }
 }
 
 fn parse(
@@ -92,7 +113,10 @@ pub(in crate::admin) async fn local_subscribers(
     query: &SubscriberQuery,
 ) -> Result<SubscriberList, Problem> {
     let (selector, limit) = parse(tenant, query)?;
-    let (reports, total) = node.broker()?.subscribers(selector, limit).await;
+    let (mut reports, total) = node.broker()?.subscribers(selector, limit).await;
+    omit_longest(&mut reports, |report| {
+        report.client.as_str().len() + report.subscription.filter.as_str().len()
+    });
     let to_info = |report: &SubscriptionReport| SubscriberInfo {
         client: report.client.plain().to_owned(),
         node: Some(node.config.node.name.to_string()),
@@ -116,7 +140,10 @@ pub(in crate::admin) async fn unowned_subscribers(
     let (sessions, owners) = node.read_clients(copy)?;
     let scan =
         blocking(move || Ok(sessions.unowned_subscribers(&owners, tenant, &selector, limit)));
-    let (found, total) = scan.await?;
+    let (mut found, total) = scan.await?;
+    omit_longest(&mut found, |(client, subscription)| {
+        client.as_str().len() + subscription.filter.as_str().len()
+    });
     let to_info = |(client, subscription): &(ClientId, Subscription)| SubscriberInfo {
         client: client.plain().to_owned(),
         node: None,
@@ -149,5 +176,22 @@ pub(super) fn stored_subscription_info(subscription: &Subscription) -> Subscript
         retain_as_published: params.retain_as_published,
         stored: params.qos != QoS::AtMostOnce || params.was_logged,
         allowed: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn list_that_is_too_large_loses_only_its_longest_names() {
+        let half = MAX_NAME_BYTES / 2;
+        let mut rows = vec![half, 7, 3];
+        omit_longest(&mut rows, |bytes| *bytes);
+        assert_eq!(rows, [half, 7, 3]);
+
+        rows.extend([half + 1, half + 2, 5]);
+        omit_longest(&mut rows, |bytes| *bytes);
+        assert_eq!(rows, [3, 5, 7, half]);
     }
 }
