@@ -275,6 +275,25 @@ mod tests {
     }
 
     #[test]
+    fn secret_that_contains_another_is_masked_entirely() {
+        let mut secrets = Options::default();
+        secrets.set("header", "X-App: acme-prod\nX-Key: acme-prod-9f8e7d6c");
+        secrets.set(PASSWORD.name, "1-acme-prod-2");
+        for text in ["acme-prod-9f8e7d6c", "1-acme-prod-2"] {
+            assert_eq!(sanitize(text, &secrets, 100), "***", "{text}");
+        }
+    }
+
+    #[test]
+    fn secret_in_a_query_is_masked_after_decoding() {
+        let mut secrets = Options::default();
+        secrets.set("query", "v=1&sig=ab+cd%2Fef%3D");
+        for text in ["ab+cd%2Fef%3D", "ab+cd/ef=", "ab cd/ef=", r"ab cd\/ef="] {
+            assert_eq!(sanitize(text, &secrets, 100), "***", "{text}");
+        }
+    }
+
+    #[test]
     fn quoted_secret_is_masked_before_the_text_is_cut() {
         let mut secrets = Options::default();
         secrets.set("header", "Authorization: Bearer hunter2hunter2");
