@@ -1,9 +1,11 @@
 //! Records a worker's failures and successes, and paces its attempts.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use percent_encoding::percent_decode_str;
 use quorate_model::object::Options;
 use quorate_model::tenant::without_prefixes;
 use tokio::time::{Instant, sleep, timeout};
@@ -219,17 +221,8 @@ pub(super) async fn within<T>(
 /// server may have quoted from the request.
 pub(super) fn sanitize(text: &str, secrets: &Options, max_bytes: usize) -> String {
     let mut text = without_prefixes(text).into_owned();
-    for (_, secret) in secrets.iter() {
-        let parts = secret.split(|c: char| c.is_whitespace() || ":=&".contains(c));
-        for part in std::iter::once(secret).chain(parts) {
-            if part.len() >= MIN_MASKED_BYTES {
-                // In a JSON string, where some servers also escape `/`.
-                let escaped = part.replace('\\', "\\\\").replace('"', "\\\"");
-                text = text.replace(&escaped.replace('/', "\\/"), MASK);
-                text = text.replace(&escaped, MASK);
-                text = text.replace(part, MASK);
-            }
-        }
+    for spelling in spellings(secrets) {
+        text = text.replace(&spelling, MASK);
     }
     // HTTP sends the password in Base64.
     if secrets.get(PASSWORD.name).is_some()
@@ -249,6 +242,34 @@ pub(super) fn sanitize(text: &str, secrets: &Options, max_bytes: usize) -> Strin
         });
     }
     line
+}
+
+/// How a server may quote the secrets or their parts. The longest come first, because one is no
+/// longer recognized once a shorter one within it has been masked.
+fn spellings(secrets: &Options) -> Vec<String> {
+    let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+    let mut spellings = Vec::new();
+    for (_, secret) in secrets.iter() {
+        let parts = secret.split(|c: char| c.is_whitespace() || ":=&".contains(c));
+        for part in std::iter::once(secret).chain(parts) {
+            // A server decodes a URL's query, and may read `+` as a space.
+            let spaced = part.replace('+', " ");
+            for form in [part.to_owned(), decode(part), decode(&spaced)] {
+                if form.len() < MIN_MASKED_BYTES {
+                    continue;
+                }
+                // In a JSON string, where some servers also escape `/`.
+                let escaped = form.replace('\\', "\\\\").replace('"', "\\\"");
+                spellings.push(escaped.replace('/', "\\/"));
+                spellings.push(escaped);
+                spellings.push(form);
+            }
+        }
+    }
+    spellings.sort_unstable();
+    spellings.dedup();
+    spellings.sort_by_key(|spelling| Reverse(spelling.len()));
+    spellings
 }
 
 #[cfg(test)]
