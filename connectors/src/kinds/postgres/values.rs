@@ -117,6 +117,9 @@ mod tests {
     fn values_are_written_for_the_type_of_their_column() {
         for (json, type_name, expected) in [
             ("21.0", "integer", "21"),
+            ("0.0", "integer", "0"),
+            ("1e18", "bigint", "1000000000000000000"),
+            ("[1e30,-1e-30]", "real[]", r#"{"1e30","-1e-30"}"#),
             (
                 "1700000000",
                 "timestamp with time zone",
