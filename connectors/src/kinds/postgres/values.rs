@@ -69,6 +69,7 @@ fn to_text<'a>(value: &'a Value<'_>, type_name: &str) -> Option<Cow<'a, str>> {
         _ if is_json => to_json(value),
         Value::Bytes(bytes) => BASE64.encode(bytes),
         Value::Int(_) | Value::Float(_) if is_time(type_name) => format_time(value),
+        Value::Float(number) if needs_exponent(*number) => format!("{number:e}"),
         // Unlike JSON, this writes a whole number without a fraction, as an integer column needs.
         Value::Float(number) => number.to_string(),
         Value::Array(items) => match type_name.strip_suffix("[]") {
@@ -78,6 +79,12 @@ fn to_text<'a>(value: &'a Value<'_>, type_name: &str) -> Option<Cow<'a, str>> {
         _ => to_json(value),
     };
     Some(text.into())
+}
+
+/// Written out, a float can have over 300 digits, so an array of them would be 50 times as large
+/// as its payload. No integer type can hold these.
+fn needs_exponent(number: f64) -> bool {
+    number != 0.0 && !(1e-21..1e21).contains(&number.abs())
 }
 
 fn is_time(type_name: &str) -> bool {
