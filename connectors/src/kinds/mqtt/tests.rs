@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use quorate_model::ids::Offset;
 use quorate_model::object::{ConnectorSpec, Options};
 use quorate_model::topic::filter::TopicFilter;
@@ -379,4 +380,34 @@ async fn source_receives_a_slow_message_that_precedes_the_suback() {
         }
     };
     assert!(error.reason.contains("acknowledgement"), "{error:?}");
+}
+
+#[tokio::test]
+async fn flood_of_small_packets_lets_other_connectors_run() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = Endpoint {
+        host: "127.0.0.1".into(),
+        port: listener.local_addr().unwrap().port(),
+        tls: None,
+    };
+    let mut output = Vec::new();
+    let connack = Packet::ConnAck(ConnAck::new(ReasonCode::Success));
+    encode(Version::V5, &connack, &mut output);
+    for _ in 0..12_000 {
+        encode(Version::V5, &Packet::PingResp, &mut output);
+    }
+    output.extend(raw_publish(1, b"t", b"", b"x"));
+    let accept = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        stream.write_all(&output).await.unwrap();
+        stream
+    };
+    let opening = Connection::open(&endpoint, Connect::new(Version::V5, "bridge"));
+    let (connection, _stream) = tokio::join!(opening, accept);
+    let mut connection = connection.unwrap();
+
+    let receiving = async { while connection.next().await.unwrap().is_none() {} };
+    assert!(receiving.now_or_never().is_none(), "it has never yielded");
+    // The cancellation has not lost the message.
+    while connection.next().await.unwrap().is_none() {}
 }
