@@ -25,6 +25,7 @@ use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::endpoint::{Endpoint, Stream};
@@ -35,6 +36,9 @@ pub const MAX_PACKET_BYTES: usize = 64 << 20;
 /// How much of a larger packet is kept. It includes any topic and the packet ID.
 const OVERSIZED_HEAD_BYTES: usize = 1 << 20;
 const READ_BYTES: usize = 16 << 10;
+/// Tokio makes a task yield after 128 operations, but one read can bring millions of packets. This
+/// many packets therefore count as an operation too.
+const PACKETS_PER_OPERATION: usize = 64;
 /// Publishing pauses while this much output is unwritten, or this many requests are unanswered.
 const MAX_UNSENT_BYTES: usize = 64 << 10;
 const MAX_PENDING: usize = 1_024;
@@ -127,6 +131,8 @@ pub struct Connection {
     /// Whether nothing has been received since the last PINGREQ.
     is_silent: bool,
     received_bytes: u64,
+    /// Handled, but not yet charged to the task's budget. At most `PACKETS_PER_OPERATION`.
+    uncharged_packets: usize,
 }
 
 impl Connection {
@@ -189,6 +195,7 @@ impl Connection {
             next_ping: Instant::now() + CONNECT_TIMEOUT,
             is_silent: false,
             received_bytes: 0,
+            uncharged_packets: 0,
         };
         connect.maximum_packet_size = NonZeroU32::new(MAX_PACKET_BYTES as u32);
         connection.queue(&Packet::Connect(connect));
@@ -334,8 +341,13 @@ impl Connection {
     /// Runs until a message arrives, or returns `None` after any other progress, which may have
     /// changed [`is_idle`](Self::is_idle) and [`can_publish`](Self::can_publish). Cancel safe.
     pub async fn next(&mut self) -> Result<Option<Message>, Error> {
+        if self.uncharged_packets == PACKETS_PER_OPERATION {
+            consume_budget().await;
+            self.uncharged_packets = 0;
+        }
         loop {
             if let Some(frame) = self.take_frame()? {
+                self.uncharged_packets += 1;
                 return self.handle_frame(&frame);
             }
             let deadline = self.check_timers()?;
