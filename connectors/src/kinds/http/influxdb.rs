@@ -225,6 +225,46 @@ pub(super) fn check_precision(path_and_query: &str) -> Result<(), InvalidSetting
     Ok(())
 }
 
+/// Whether this is where InfluxDB 1, 2 or 3 takes line protocol.
+pub(super) fn is_write(path_and_query: &str) -> bool {
+    let mut parts = path_and_query.split(['?', '&']);
+    let path = parts.next().unwrap_or_default();
+    let names_database = parts.any(|parameter| parameter.starts_with("db="));
+    path.ends_with("/api/v2/write")
+        || path.ends_with("/api/v3/write_lp")
+        || (path.ends_with("/write") && names_database)
+}
+
+/// Refuses lines after which InfluxDB would not take a line break for the end of a point. They
+/// would swallow the next message of their batch, without an error.
+///
+/// To InfluxDB, a quote delimits a string only after a space, and only while more `=` than `,` have
+/// followed that.
+pub(super) fn require_closed(lines: Vec<u8>) -> Result<Vec<u8>, Outcome> {
+    let mut is_escaped = false;
+    let mut is_quoted = false;
+    // `None` until the fields begin.
+    let mut open_values: Option<isize> = None;
+    for byte in &lines {
+        match (byte, open_values) {
+            _ if is_escaped => is_escaped = false,
+            (b'\\', _) => is_escaped = true,
+            (b'"', Some(1..)) => is_quoted = !is_quoted,
+            _ if is_quoted => {}
+            (b' ', None) => open_values = Some(0),
+            (b'=', Some(count)) => open_values = Some(count + 1),
+            (b',', Some(count)) => open_values = Some(count - 1),
+            (b'\n', _) => open_values = None,
+            _ => {}
+        }
+    }
+    if is_escaped || is_quoted {
+        let reason = "line protocol: the line ends with a backslash, or within a string";
+        return Err(Outcome::Invalid(String::from(reason)));
+    }
+    Ok(lines)
+}
+
 /// Recognizes the rejections that blame a point.
 pub(super) fn classify(mut error: SendError) -> SendError {
     let blames_point = POINT_ERRORS.iter().any(|text| error.reason.contains(text));
@@ -343,6 +383,35 @@ mod tests {
             splits_value: true,
         };
         protocol.line("a b", &Value::from_json(json.as_bytes()).unwrap(), 7)
+    }
+
+    #[test]
+    fn line_that_would_swallow_the_next_is_refused() {
+        for (lines, is_closed) in [
+            (r#"m,t=a f=1,s="x, \"y\" = \\" 7"#, true),
+            (r#"m,size=12" f=1"#, true),
+            ("m s=\"a\"\nm,size=12\" f=1", true),
+            (r"#\", false),
+            (r#"m s=""#, false),
+            (r#"m s="a\""#, false),
+            (r#"m,t=" s=""#, false),
+            ("m f=1\nm s=\"a", false),
+        ] {
+            assert_eq!(require_closed(lines.into()).is_ok(), is_closed, "{lines}");
+        }
+    }
+
+    #[test]
+    fn only_influxdbs_paths_take_line_protocol() {
+        for (path, expected) in [
+            ("/write?rp=a&db=b", true),
+            ("/influx/api/v2/write?bucket=b", true),
+            ("/api/v3/write_lp?db=b", true),
+            ("/write", false),
+            ("/hook?db=b", false),
+        ] {
+            assert_eq!(is_write(path), expected, "{path}");
+        }
     }
 
     #[test]

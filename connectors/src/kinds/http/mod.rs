@@ -113,6 +113,8 @@ struct Format {
     /// For the names that `headers` does not have.
     default_headers: Vec<(HeaderName, HeaderValue)>,
     body: Body,
+    /// Whether InfluxDB splits the body into the points of several messages.
+    is_influxdb_batch: bool,
 }
 
 /// How each message of a request is encoded.
@@ -198,6 +200,7 @@ impl Format {
             influxdb::check_precision(&path_and_query.outline())?;
         }
         Ok(Self {
+            is_influxdb_batch: batch_size > 1 && influxdb::is_write(&path_and_query.outline()),
             path_and_query,
             headers,
             default_headers: default_headers(settings, &body)?,
@@ -375,7 +378,11 @@ impl HttpSink {
     }
 
     fn encode(&self, delivery: &Delivery<'_>) -> Result<Vec<u8>, Outcome> {
-        match &self.formats[delivery.edition].body {
+        let format = &self.formats[delivery.edition];
+        match &format.body {
+            Body::Template(template) if format.is_influxdb_batch => {
+                return delivery.render(template).and_then(influxdb::require_closed);
+            }
             Body::Template(template) => return delivery.render(template),
             Body::InfluxDb(protocol) => return protocol.encode(delivery),
             Body::Json => {}
