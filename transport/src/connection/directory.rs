@@ -87,6 +87,10 @@ impl PeerDirectory {
         state.removed.insert(node);
     }
 
+    pub(crate) fn is_removed(&self, node: NodeId) -> bool {
+        self.state.read().removed.contains(&node)
+    }
+
     /// Records the cluster version. Nodes that do not support it are refused from now on.
     pub fn set_cluster_version(&self, version: u16) {
         self.state.write().cluster_version = version;

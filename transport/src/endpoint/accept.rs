@@ -136,6 +136,10 @@ impl Acceptor {
                 self.links
                     .get_or_create(node, plane)
                     .add_connection(connection);
+                // The dialler can stall the handshake from before its removal until after it.
+                if self.connector.directory.is_removed(node) {
+                    self.links.disconnect(node);
+                }
             }
             Ok(Ok(Accepted::Unauthenticated(quic))) => self.accept_join_connection(quic),
             Ok(Err(error)) => refusals.record_connection(address, &error.to_string()),

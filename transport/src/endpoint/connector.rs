@@ -35,7 +35,7 @@ pub(crate) struct Connector {
     pub(crate) config: TransportConfig,
     pub(crate) environment: Environment,
     pub(crate) tasks: TaskGroup,
-    directory: Arc<PeerDirectory>,
+    pub(crate) directory: Arc<PeerDirectory>,
     /// This node's handshake message, including its current incarnation, which never decreases.
     hello: RwLock<Arc<Hello>>,
     /// `None` after shutdown, because the socket stays open until the last `Endpoint` is dropped.

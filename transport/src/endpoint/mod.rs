@@ -227,9 +227,7 @@ impl Transport {
 
     /// Closes all connections to a node that was removed from the cluster.
     pub fn disconnect(&self, node: NodeId) {
-        for link in self.links.remove(node) {
-            link.close(CloseCode::Refused, "the node was removed from the cluster");
-        }
+        self.links.disconnect(node);
     }
 
     /// Watches for a core reporting that this node was removed from the cluster, or that a newer

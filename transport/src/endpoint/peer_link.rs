@@ -72,12 +72,14 @@ impl PeerLinks {
         self.peers.lock().values().cloned().collect()
     }
 
-    pub(crate) fn remove(&self, node: NodeId) -> Vec<Arc<PeerLink>> {
-        let mut peers = self.peers.lock();
-        let planes = Plane::ALL.into_iter();
-        planes
-            .filter_map(|plane| peers.remove(&(node, plane)))
-            .collect()
+    /// Closes and forgets the links to a node that was removed from the cluster.
+    pub(crate) fn disconnect(&self, node: NodeId) {
+        for plane in Plane::ALL {
+            let link = self.peers.lock().remove(&(node, plane));
+            if let Some(link) = link {
+                link.close(CloseCode::Refused, "the node was removed from the cluster");
+            }
+        }
     }
 
     pub(crate) fn clear(&self) {
