@@ -95,6 +95,16 @@ fn largest_batch_is_parsed_once_and_fits_the_budget() {
 }
 
 #[test]
+fn names_of_outputs_count_towards_the_budget() {
+    let long = "x".repeat(10_000);
+    for clauses in [format!("AS {long}"), format!("DO 1 + --{long}\n1")] {
+        let sql = format!("FOREACH [1..payload.n] {clauses} FROM 't'");
+        assert_contains(&run(&sql, r#"{"n":1}"#), "0 {");
+        assert_contains(&run(&sql, r#"{"n":20}"#), "budget");
+    }
+}
+
+#[test]
 fn elements_share_one_budget() {
     let literal = format!("'{}'", "x".repeat(10_000));
     for body in ["payload", "payload.r", "[1..500]", &literal] {
