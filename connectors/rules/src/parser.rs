@@ -188,11 +188,14 @@ impl<'s> Parser<'s> {
             items.push(unaliased(Expr::Element, element));
         }
         let body_tokens = self.tokens[start..self.position].iter();
+        let token_cost: usize = body_tokens.map(|token| TOKEN_COST + token.text.len()).sum();
+        // A name can be longer than these tokens: it may include comments, or be the element's.
+        let name_bytes: usize = items.iter().map(|item| item.target[0].len()).sum();
         let foreach = Foreach {
             array: array.expr,
             items,
             filter,
-            cost: body_tokens.map(|token| TOKEN_COST + token.text.len()).sum(),
+            cost: token_cost.max(name_bytes),
         };
         Ok((selects_all, foreach))
     }
