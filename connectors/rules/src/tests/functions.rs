@@ -47,6 +47,9 @@ fn arrays_and_maps() {
         [map_keys(payload.o), map_values(payload.o), map_size(payload)] => [["k-1"],["v"],5]
         map_to_entries(map('{"a":1}')) => [{"key":"a","value":1}]
         map_keys(map_put('gone', payload.no, map_new())) => []
+        map_put('a', 3, '{"a":1,"b":0,"a":2}') => {"b":0,"a":3}
+        map_put('a', payload.no, '{"a":1,"a":2}') => {}
+        map_put('a.b', 3, '{"a":{"b":1},"a":{"c":2}}') => {"a":{"c":2,"b":3}}
         [mput('a.b', 1, '{}'), mput(['a', 2], 1, '{}')] => [{"a.b":1},{"a":{"2":1}}]
         [mget(['o', 'k-1'], payload), mget('o.k-1', payload, 0)] => ["v",0]
         "#,
