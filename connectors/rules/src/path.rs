@@ -129,6 +129,13 @@ pub(crate) fn entry<'v, 'a>(
     if existing.is_none() {
         budget.charge(2 * NODE_BYTES)?;
         entries.push((key, Value::Missing));
+    } else {
+        // Otherwise a publisher could keep its own value in the output by repeating the key.
+        for (name, value) in &mut entries[..position] {
+            if *name == key {
+                *value = Value::Missing;
+            }
+        }
     }
     Ok(&mut entries[position].1)
 }
