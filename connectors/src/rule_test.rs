@@ -174,6 +174,18 @@ mod tests {
     }
 
     #[test]
+    fn large_output_is_truncated() {
+        // JSON needs six bytes for each of these characters.
+        let filler = "\u{1}".repeat(1_000);
+        let sql = format!("SELECT pad('', 2000, 'leading', '{filler}') AS x FROM 't'");
+        let RuleOutcome::Output(json) = outcome(&sql, "t", &vec![b'x'; 40_000]) else {
+            panic!("the rule has no output");
+        };
+        assert_eq!(json.len(), (8 << 20) + "...".len());
+        assert!(json.ends_with("..."));
+    }
+
+    #[test]
     fn tenant_is_selected_only_by_name() {
         assert_eq!(
             outcome(r#"SELECT tenant FROM "t" WHERE tenant = 'acme'"#, "t", b""),
