@@ -1,5 +1,7 @@
 //! Tries a rule on a sample message.
 
+use std::io::{self, Write};
+
 use quorate_model::ids::{TenantId, Timestamp};
 use quorate_model::message_log::{Author, Record};
 use quorate_model::object::SchemaRegistry;
@@ -7,12 +9,15 @@ use quorate_model::retained::QoS;
 use quorate_model::session::event::{
     CONNECTED_PATTERN, ClientEvent, ConnectionFields, DISCONNECTED_PATTERN, Transition,
 };
-use quorate_rules::{Context, Rule};
+use quorate_rules::{Context, Output, Rule};
 
 use crate::message::{Message, captured_filters, parse_rule, rule_filters};
 use crate::message_id::MessageId;
 use crate::schemas::{compile, latest_ids};
 use crate::settings::InvalidSetting;
+
+/// JSON can be six times as large as the rule's budget, and a response copies it again.
+const MAX_OUTPUT_BYTES: usize = 8 << 20;
 
 /// A message to try a rule on. Its names are plain.
 #[derive(Clone, Copy, Debug)]
@@ -93,15 +98,29 @@ pub fn test_rule(
         Ok(outputs) => outputs,
         Err(error) => return Ok(RuleOutcome::DeadLetter(error.to_string())),
     };
-    let mut json = Vec::new();
-    for output in outputs {
-        output.value.write_json(&mut json);
-        json.push(b'\n');
+    Ok(RuleOutcome::Output(truncated_json(&outputs)))
+}
+
+fn truncated_json(outputs: &[Output<'_>]) -> String {
+    let mut json = vec![0_u8; MAX_OUTPUT_BYTES];
+    let mut free = json.as_mut_slice();
+    let result = write_lines(outputs, &mut free);
+    let length = MAX_OUTPUT_BYTES - free.len();
+    json.truncate(length);
+    if result.is_err() {
+        json.extend_from_slice(b"...");
     }
-    json.pop();
-    Ok(RuleOutcome::Output(
-        String::from_utf8_lossy(&json).into_owned(),
-    ))
+    String::from_utf8_lossy(&json).into_owned()
+}
+
+fn write_lines(outputs: &[Output<'_>], writer: &mut impl Write) -> io::Result<()> {
+    for (index, output) in outputs.iter().enumerate() {
+        if index > 0 {
+            writer.write_all(b"\n")?;
+        }
+        serde_json::to_writer(&mut *writer, &output.value)?;
+    }
+    Ok(())
 }
 
 /// The topic and payload of the event that the sample's topic names, if any.
@@ -181,7 +200,7 @@ mod tests {
         let RuleOutcome::Output(json) = outcome(&sql, "t", &vec![b'x'; 40_000]) else {
             panic!("the rule has no output");
         };
-        assert_eq!(json.len(), (8 << 20) + "...".len());
+        assert_eq!(json.len(), MAX_OUTPUT_BYTES + "...".len());
         assert!(json.ends_with("..."));
     }
 
