@@ -29,6 +29,7 @@ use quorate_model::state::view::ClusterView;
 use quorate_replicant::{Readiness, Replicant};
 use quorate_wiring::ClusterHandle;
 use rustix::process::{Resource as Limit, getrlimit};
+use tokio::sync::Semaphore;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -44,13 +45,24 @@ use crate::process::{ResourceUsage, open_file_count};
 struct Exporter {
     node: Arc<LocalNode>,
     started_at: SystemTime,
+    /// A scrape takes a thread and needs no key, so they run one at a time. Each kind of scraper
+    /// has its own queue, so that a flood does not delay the others.
+    anonymous_turn: Arc<Semaphore>,
+    operator_turn: Arc<Semaphore>,
+    confined_turn: Arc<Semaphore>,
 }
 
 pub(super) fn router(node: Arc<LocalNode>) -> Router {
-    let started_at = SystemTime::now();
+    let exporter = Exporter {
+        node,
+        started_at: SystemTime::now(),
+        anonymous_turn: Arc::new(Semaphore::new(1)),
+        operator_turn: Arc::new(Semaphore::new(1)),
+        confined_turn: Arc::new(Semaphore::new(1)),
+    };
     OpenApiRouter::<Arc<Exporter>>::new()
         .routes(routes!(metrics))
-        .with_state(Arc::new(Exporter { node, started_at }))
+        .with_state(Arc::new(exporter))
 }
 
 impl Exporter {
@@ -107,6 +119,11 @@ async fn metrics(
     } else {
         Scraper::Anonymous
     };
+    let turn = Arc::clone(match scraper {
+        Scraper::Anonymous => &exporter.anonymous_turn,
+        Scraper::Operator => &exporter.operator_turn,
+        Scraper::Confined(_) => &exporter.confined_turn,
+    });
     let tenants = exporter.node.view(|view| view.policy().tenants().clone());
     let audience = Audience {
         scraper,
@@ -117,11 +134,14 @@ async fn metrics(
         exporter.collect(scrape, &audience);
         tenants::metrics(scrape, &usage);
     });
-    respond(registry).await
+    respond(registry, turn).await
 }
 
-async fn respond(registry: Registry) -> Result<Response, Problem> {
+async fn respond(registry: Registry, turn: Arc<Semaphore>) -> Result<Response, Problem> {
+    let permit = turn.acquire_owned().await;
     let encode = move || {
+        // Held here, because the work continues if the client disconnects.
+        let _permit = permit;
         let mut text = String::new();
         prometheus_text::encode(&mut text, &registry)
             .map_err(|_| Problem::new(Code::Internal, "cannot encode the metrics"))?;
@@ -784,7 +804,28 @@ fn broker_metrics(scrape: &mut Scrape<'_>, admin: &BrokerAdmin) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Barrier;
+
+    use futures::FutureExt;
+
     use super::*;
+
+    #[tokio::test]
+    async fn abandoned_scrape_keeps_its_turn_until_its_work_ends() {
+        let turn = Arc::new(Semaphore::new(1));
+        let finish = Arc::new(Barrier::new(2));
+        let in_scrape = Arc::clone(&finish);
+        let registry = scrape::registry(move |_| {
+            in_scrape.wait();
+        });
+        let response = respond(registry, Arc::clone(&turn)).now_or_never();
+        let free_turns = turn.available_permits();
+        finish.wait();
+
+        assert!(response.is_none());
+        assert_eq!(free_turns, 0);
+        respond(Registry::default(), turn).await.unwrap();
+    }
 
     #[tokio::test]
     async fn metrics_use_prometheus_text_format() {
@@ -793,7 +834,8 @@ mod tests {
             let lost = |reason, count: u64| ([("reason", reason)], ConstCounter::new(count));
             scrape.family("lost_total", "Lost.", [lost("a", 1), lost("b\"\\\n", 0)]);
         });
-        let response = respond(registry).await.unwrap();
+        let turn = Arc::new(Semaphore::new(1));
+        let response = respond(registry, turn).await.unwrap();
         let content_type = "text/plain; version=0.0.4; charset=utf-8";
         assert_eq!(response.headers()[CONTENT_TYPE], content_type);
         let body = axum::body::to_bytes(response.into_body(), usize::MAX).await;
