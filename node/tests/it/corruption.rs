@@ -84,6 +84,19 @@ fn deleted_or_emptied_store_is_not_recreated() {
     assert_refuses_twice(&core, "is missing");
 }
 
+/// The identity file may have come from an old copy of the directory, or from another core.
+#[test]
+fn store_that_the_identity_does_not_name_is_kept_while_its_own_is_missing() {
+    let base_dir = tempfile::tempdir().unwrap();
+    let mut core = Node::start_standalone(base_dir.path(), "core1");
+    core.wait_for_log("formed a cluster");
+    core.kill();
+    let other_store = core.dir.join("raft-0000000000000001");
+    fs::rename(raft_store_dir(&core), &other_store).unwrap();
+    assert_refuses_twice(&core, "is missing");
+    assert!(other_store.join("db").exists());
+}
+
 #[test]
 fn deleted_message_log_is_not_recreated() {
     let base_dir = tempfile::tempdir().unwrap();
