@@ -150,7 +150,12 @@ impl CoreNode {
     async fn resume(&self) -> Result<(), NodeError> {
         let stored = self.identity.get();
         let tasks = self.lifecycle.tasks();
-        if stored.damage.is_none() {
+        // If the identity's store is missing, the identity may be the wrong one, and another store
+        // the only copy of the data.
+        let is_store_missing = stored
+            .store_owner()
+            .is_some_and(|node| !self.context.platform.has_store(node));
+        if stored.damage.is_none() && !is_store_missing {
             self.lifecycle.discard_old_stores().await?;
         }
         if let Some(next) = init::initial_state(&self.context, &stored.state)? {
