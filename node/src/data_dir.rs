@@ -630,6 +630,24 @@ mod tests {
     }
 
     #[test]
+    fn names_that_only_resemble_a_store_are_neither_deleted_nor_measured() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(&temp_dir.path().join("data")).unwrap();
+        let copy = dir.store_path(NodeId::new(1)).with_extension("bak");
+        let directories = [copy, dir.path().join("raft-2026")];
+        for path in &directories {
+            fs::create_dir(path).unwrap();
+        }
+        let archive = dir.path().join("raft-copy.tar");
+        fs::write(&archive, b"archive").unwrap();
+        dir.discard_stores_except(None).unwrap();
+        assert!(directories.iter().all(|path| path.exists()));
+        assert!(archive.exists());
+        assert_eq!(dir.usage().unwrap().metadata, 0);
+        assert!(dir.has_earlier_data());
+    }
+
+    #[test]
     fn stores_of_other_node_ids_are_deleted() {
         let temp_dir = tempfile::tempdir().unwrap();
         let dir = DataDir::open(&temp_dir.path().join("data")).unwrap();
