@@ -105,10 +105,10 @@ impl DataDir {
     /// Deletes the Raft stores of all node IDs other than `node`, or every store if `node` is
     /// `None`, and any damaged identity file.
     pub(crate) fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError> {
-        let current_store = node.map(|node| self.store_path(node));
         let disk_error = |cause| new_disk_error("remove old stores in", &self.path, cause);
-        for path in self.stores().map_err(disk_error)? {
-            if current_store.as_ref() != Some(&path) {
+        for owner in store_owners(&self.path).map_err(disk_error)? {
+            if Some(owner) != node {
+                let path = self.store_path(owner);
                 fs::remove_dir_all(&path)
                     .map_err(|cause| new_disk_error("remove", &path, cause))?;
             }
@@ -122,9 +122,9 @@ impl DataDir {
     /// Changes the owner of the directory, and of what a restore has written there. It may be a
     /// directory such as `/var/lib`, whose other contents belong to other programs.
     pub(crate) fn set_owner(&self, (user, group): (u32, u32)) -> io::Result<()> {
-        let mut paths = self.stores()?;
-        paths.extend([self.identity_file(), self.path.join(LOCK_FILE)]);
-        for path in paths {
+        let nodes = store_owners(&self.path)?.into_iter();
+        let stores = nodes.map(|node| self.store_path(node));
+        for path in stores.chain([self.identity_file(), self.path.join(LOCK_FILE)]) {
             change_owner(&path, (user, group))?;
         }
         lchown(&self.path, Some(user), Some(group))
@@ -145,12 +145,6 @@ impl DataDir {
     /// may hold either.
     pub(crate) fn has_earlier_data(&self) -> bool {
         self.path.join(DAMAGED_IDENTITY_FILE).exists() || self.check_no_store().is_err()
-    }
-
-    fn stores(&self) -> io::Result<Vec<PathBuf>> {
-        let paths = fs::read_dir(&self.path)?.map(|entry| entry.map(|entry| entry.path()));
-        let paths: Vec<PathBuf> = paths.collect::<io::Result<_>>()?;
-        Ok(paths.into_iter().filter(|path| is_store(path)).collect())
     }
 
     /// Reads the identity file and parses it with `decode`. Returns `None` if the file is missing,
@@ -187,13 +181,14 @@ impl DataDir {
         }
     }
 
-    /// Fails if a Raft store exists, which shows that a directory without an identity file belongs
-    /// to a core.
+    /// Fails if a Raft store or a renamed one exists, which shows that a directory without an
+    /// identity file belongs to a core.
     pub(crate) fn check_no_store(&self) -> Result<(), DiskError> {
         let disk_error = |cause| new_disk_error("read", &self.path, cause);
-        let Some(store) = self.stores().map_err(disk_error)?.pop() else {
+        let Some(suffix) = store_suffixes(&self.path).map_err(disk_error)?.pop() else {
             return Ok(());
         };
+        let store = self.path.join(format!("{STORE_PREFIX}{suffix}"));
         let cause = format!("the file is missing, but {} exists", store.display());
         Err(new_disk_error("read", &self.identity_file(), cause))
     }
@@ -238,8 +233,8 @@ impl DataDir {
                 ballast: ballast.map_or(0, |file| file.len()),
                 ..DiskUsage::default()
             };
-            for store in self.stores()? {
-                for entry in fs::read_dir(store)? {
+            for owner in store_owners(&self.path)? {
+                for entry in fs::read_dir(self.store_path(owner))? {
                     let path = entry?.path();
                     if path.ends_with(MESSAGE_LOG_DIR) {
                         usage.messages += allocated_bytes(&path)?;
@@ -341,17 +336,40 @@ impl StoppedDir {
     }
 }
 
-fn owner_of_only_store(path: &Path) -> io::Result<NodeId> {
-    let mut owners = Vec::new();
-    for entry in fs::read_dir(path)? {
+/// What follows `STORE_PREFIX` in each name in `directory` that starts with it.
+fn store_suffixes(directory: &Path) -> io::Result<Vec<String>> {
+    let mut suffixes = Vec::new();
+    for entry in fs::read_dir(directory)? {
         let name = entry?.file_name();
-        let id = name
+        let suffix = name
             .to_str()
             .and_then(|name| name.strip_prefix(STORE_PREFIX));
-        owners.extend(id.and_then(|id| u64::from_str_radix(id, 16).ok()));
+        suffixes.extend(suffix.map(str::to_owned));
     }
+    Ok(suffixes)
+}
+
+/// The node IDs that have a store in `directory`. A name that [`DataDir::store_path`] does not
+/// produce, such as `raft-ID.bak`, belongs to the operator.
+fn store_owners(directory: &Path) -> io::Result<Vec<NodeId>> {
+    let mut owners = Vec::new();
+    for suffix in store_suffixes(directory)? {
+        let Ok(id) = u64::from_str_radix(&suffix, 16) else {
+            continue;
+        };
+        let owner = NodeId::new(id);
+        let own_suffix = owner.to_string();
+        if suffix == own_suffix {
+            owners.push(owner);
+        }
+    }
+    Ok(owners)
+}
+
+fn owner_of_only_store(path: &Path) -> io::Result<NodeId> {
+    let owners = store_owners(path)?;
     match owners[..] {
-        [owner] => Ok(NodeId::new(owner)),
+        [owner] => Ok(owner),
         [] => Err(io::Error::other("it holds no core's data")),
         _ => Err(io::Error::other(
             "it has several stores, and no identity that names one",
@@ -465,11 +483,6 @@ fn check_mode(path: &Path) -> Result<(), DataDirError> {
         );
     }
     Ok(())
-}
-
-fn is_store(path: &Path) -> bool {
-    let name = path.file_name().and_then(|name| name.to_str());
-    name.is_some_and(|name| name.starts_with(STORE_PREFIX))
 }
 
 fn private_file_options() -> OpenOptions {
