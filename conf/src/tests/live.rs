@@ -157,6 +157,18 @@ fn cluster_secrets_are_applied_but_not_shown() {
     assert_eq!(base.changed_secrets(&changed).len(), 2);
 }
 
+/// Unlike a pipe, this device ends, so reading it gives a warning instead of blocking the test.
+#[test]
+fn device_named_as_a_jwt_secret_is_not_read() {
+    let is_called_short = |secret: &str| {
+        let changed = with(&loaded(&[]), &[("auth.jwt.secret", secret)]).unwrap();
+        let mut warnings = changed.warnings.iter();
+        warnings.any(|warning| warning.to_string().contains("a short secret"))
+    };
+    assert!(is_called_short("hunter2"));
+    assert!(!is_called_short("file:///dev/null"));
+}
+
 #[test]
 fn reload_adopts_live_keys_and_names_the_others() {
     let old = loaded(&[
