@@ -193,6 +193,10 @@ fn check_authentication(config: &Config, findings: &mut Findings<'_>) {
         MIN_JWT_SECRET_BYTES
     };
     for (key, secret) in jwt.secrets() {
+        // Reading a pipe or a device might never end. The node refuses it after these checks.
+        if secret.file().is_some_and(|file| !file.is_file()) {
+            continue;
+        }
         if resolve_secret(secret).is_ok_and(|secret| secret.reveal().len() < min_length) {
             findings.warn(
                 key,
