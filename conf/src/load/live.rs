@@ -198,6 +198,14 @@ pub fn is_sealed(path: &str) -> bool {
     Target::find(path).is_ok_and(|target| target.key.is_sealed)
 }
 
+/// The key and the name of the table entry that `path` sets, if it sets one. That name can be in
+/// quotes and can contain dots, so the paths of entries cannot be compared as text.
+pub fn table_entry(path: &str) -> Option<(String, String)> {
+    let target = Target::find(path).ok()?;
+    let entry = target.entry?;
+    Some((target.parts.join("."), entry))
+}
+
 /// A cluster-wide value as it may be shown, logged and stored in views. It either is unchanged or
 /// contains [`REDACTED`].
 pub fn masked(path: &str, text: &str) -> String {

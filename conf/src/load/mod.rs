@@ -27,7 +27,7 @@ use std::path::PathBuf;
 
 use self::layers::Layers;
 use self::live::Values;
-pub use self::live::{is_sealed, masked};
+pub use self::live::{is_sealed, masked, table_entry};
 pub use self::secrets::resolve_secret;
 use self::show::Listing;
 use crate::diagnostics::{ConfigError, Problem, ValueOrigins};

@@ -11,7 +11,7 @@ use quorate_admin::api::{
     ClusterConfig, Code, ConfigApplied, ConfigReloaded, DiscardOptions, NodeConfig, Problem,
 };
 use quorate_admin::{JsonBody, PathParam, QueryParams};
-use quorate_conf::{REDACTED, SessionsConfig, is_sealed, masked};
+use quorate_conf::{REDACTED, SessionsConfig, is_sealed, masked, table_entry};
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::object::Options;
 use quorate_model::state::ClusterState;
@@ -121,7 +121,7 @@ async fn set_config(
     let sets_limits = request.values.keys().any(|key| is_within(key, "sessions"));
     let edit = |values: &mut BTreeMap<String, String>| {
         // An entry that was set by itself would override that of a new table.
-        let is_replaced = |set: &str| request.values.keys().any(|key| is_within(set, key));
+        let is_replaced = |set: &str| request.values.keys().any(|key| covers(key, set));
         values.retain(|set, _| request.values.contains_key(set) || !is_replaced(set));
         for (key, value) in request.values {
             if !is_mask(&key, &value) {
@@ -154,7 +154,7 @@ async fn unset_config(
 ) -> Result<Json<ConfigApplied>, Problem> {
     let edit = |values: &mut BTreeMap<String, String>| {
         let count = values.len();
-        values.retain(|set, _| !is_within(set, &key));
+        values.retain(|set, _| !covers(&key, set));
         if values.len() < count {
             return Ok(());
         }
@@ -172,6 +172,14 @@ async fn unset_config(
         edit,
     )
     .await
+}
+
+/// Whether setting or unsetting `path` does away with the cluster-wide value of `key`.
+fn covers(path: &str, key: &str) -> bool {
+    match table_entry(path) {
+        Some(entry) => table_entry(key) == Some(entry),
+        None => is_within(key, path),
+    }
 }
 
 /// Has all nodes check the edited values, commits them, and waits until they are in force.
@@ -717,5 +725,23 @@ mod v3 {
                 assert_eq!(check_key(key, value, 4), Ok(()));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::covers;
+
+    #[test]
+    fn table_entry_covers_only_itself_in_either_spelling() {
+        let plain = "admin.oidc.roles.ops";
+        let quoted = r#"admin.oidc.roles."ops""#;
+        assert!(covers(plain, quoted));
+        assert!(covers(quoted, plain));
+        assert!(covers("admin.oidc.roles", quoted));
+        assert!(covers("admin.oidc", plain));
+        assert!(!covers(plain, "admin.oidc.roles.ops.europe"));
+        assert!(!covers(plain, "admin.oidc.roles"));
+        assert!(!covers(plain, "auth.jwt.claims.ops"));
     }
 }
