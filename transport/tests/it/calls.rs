@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use quorate_faults::ports::free_port;
 use quorate_model::cluster::member::Roles;
 use quorate_model::ids::{Incarnation, NodeId};
 use quorate_test_support::transport::{HANG_TIMEOUT, SECOND, new_ca, node_name, test_config};
-use quorate_transport::{LinkError, Service};
+use quorate_transport::{Caller, LinkError, Serve, Service};
 
 use crate::common::{assert_contains, start, start_pair, start_pair_with, start_with};
 
@@ -48,6 +49,22 @@ async fn calls_of_any_size_and_concurrency_succeed_up_to_the_size_limit() {
     let too_large = Bytes::from(vec![0; (24 << 20) + 1]);
     let result = call(too_large).await;
     assert_matches!(result, Err(LinkError::TooLarge { .. }));
+}
+
+/// Responds with one byte more than the limit of 24 MiB.
+struct OversizedHandler;
+
+impl Serve for OversizedHandler {
+    fn serve(&self, _: Caller, _: Service, _: Bytes) -> BoxFuture<'static, Bytes> {
+        Box::pin(std::future::ready(Bytes::from(vec![0; (24 << 20) + 1])))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn oversized_response_arrives_empty_instead_of_closing_the_connection() {
+    let (node1, node2) = start_pair_with(|node| node.handler = Arc::new(OversizedHandler));
+    let response = node1.call(&node2, Service::Control, 1).await;
+    assert_eq!(response.as_deref(), Ok(""));
 }
 
 #[tokio::test(flavor = "multi_thread")]
