@@ -377,7 +377,8 @@ pub(crate) async fn serve_stream(
                     let (handle, registration) = AbortHandle::new_pair();
                     abort_handles.insert(id, handle);
                     let response = request_handler.serve(caller.clone(), service, body);
-                    handlers.push(Abortable::new(respond(id, response), registration));
+                    let frame = respond(id, service, response, max_frame_bytes);
+                    handlers.push(Abortable::new(frame, registration));
                 }
             }
         }
@@ -417,11 +418,24 @@ pub(crate) async fn serve_stream(
     Ok(())
 }
 
-async fn respond(call_id: u64, response: impl Future<Output = Bytes>) -> Frame {
+/// Replaces an oversized response with an empty one, which every service takes for a failure. The
+/// caller would otherwise close the connection, which also carries Raft, the feed and the leases.
+async fn respond(
+    call_id: u64,
+    service: Service,
+    response: impl Future<Output = Bytes>,
+    max_bytes: usize,
+) -> Frame {
+    let mut body = response.await;
+    let bytes = body.len();
+    if bytes > max_bytes {
+        tracing::warn!(?service, bytes, max_bytes, "response is too large to send");
+        body = Bytes::new();
+    }
     Frame {
         kind: FrameKind::Response,
         id: call_id,
-        body: response.await,
+        body,
     }
 }
 
