@@ -183,7 +183,9 @@ impl ControlService {
         }
         // A search visits every client, and there may be millions.
         let task = tokio::task::spawn_blocking(move || owners.list(&selector, &from, limit));
-        Ok(ControlResponse::Clients(task.await.map_err(unavailable)?))
+        let mut listing = task.await.map_err(unavailable)?;
+        list::truncate_by_size(&mut listing.clients, |(client, _)| client.plain().len());
+        Ok(ControlResponse::Clients(listing))
     }
 
     pub(crate) fn report(&self) -> NodeReport {

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use quorate_model::ids::{Revision, TenantId, Timestamp};
 use quorate_model::message_log::{BacklogQuery, BacklogSize, SurveyQuery};
 use quorate_model::protocol::control::{
-    ControlRefusal, SessionBacklog, SessionOrder, SessionReports,
+    ControlRefusal, MAX_PAGE_KEY_BYTES, SessionBacklog, SessionOrder, SessionReports,
 };
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::session::report::SessionReport;
@@ -58,7 +58,7 @@ pub(crate) async fn list(
     };
     // Select the sessions on a blocking thread, as there may be millions of them.
     let task = tokio::task::spawn_blocking(move || {
-        let (readers, total) = match order {
+        let (mut readers, total) = match order {
             SessionOrder::ByName { search, from } => sessions.search(tenant, &search, &from, limit),
             SessionOrder::ByBacklog => {
                 let mut readers = largest;
@@ -70,6 +70,7 @@ pub(crate) async fn list(
                 (readers, sessions.count_in(tenant))
             }
         };
+        truncate_by_size(&mut readers, |reader| reader.plain_name().len());
         // Topic filters are reported only when a single session is looked up by its ID.
         let max_filters = if limit == 1 && !is_by_backlog {
             MAX_FILTERS
@@ -112,6 +113,19 @@ pub(crate) async fn list(
         listing.sessions.truncate(limit);
     }
     Ok(listing)
+}
+
+/// Ends `rows` with the first that exceeds a page, so that the caller sees that another page
+/// follows. Clients choose the names, and each can have 64 KiB.
+pub(crate) fn truncate_by_size<T>(rows: &mut Vec<T>, name_bytes: impl Fn(&T) -> usize) {
+    let mut bytes = 0;
+    let first_beyond = rows.iter().position(|row| {
+        bytes += name_bytes(row);
+        bytes > MAX_PAGE_KEY_BYTES
+    });
+    if let Some(index) = first_beyond {
+        rows.truncate(index + 1);
+    }
 }
 
 /// The tenant's sessions and groups with the most messages, as far as a survey shows.
@@ -186,4 +200,21 @@ async fn within_timeout<T>(query: impl Future<Output = Result<T, LogError>>) -> 
         .await
         .ok()?
         .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn list_ends_with_the_first_name_that_exceeds_a_page() {
+        let half = MAX_PAGE_KEY_BYTES / 2;
+        let mut rows = vec![half, half];
+        truncate_by_size(&mut rows, |bytes| *bytes);
+        assert_eq!(rows, [half, half]);
+
+        rows.extend([1, 2, 3]);
+        truncate_by_size(&mut rows, |bytes| *bytes);
+        assert_eq!(rows, [half, half, 1]);
+    }
 }

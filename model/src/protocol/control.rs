@@ -12,6 +12,10 @@ pub use crate::session::report::{ClientReports, ClientSelector, SessionBacklog, 
 const CONTROL_REQUEST: Format = Format::new(*b"QCRQ", 1);
 const CONTROL_RESPONSE: Format = Format::new(*b"QCAN", 1);
 
+/// The most bytes of plain names in a page of the admin API. A core's list of clients or sessions
+/// ends with the first name beyond this, at which the next page starts.
+pub const MAX_PAGE_KEY_BYTES: usize = 2 << 20;
+
 /// A request from one member to another.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ControlRequest {

@@ -13,6 +13,7 @@ use data_encoding::HEXLOWER;
 use quorate_admin::PageRequest;
 use quorate_admin::api::{Code, Problem};
 use quorate_model::ids::TenantId;
+use quorate_model::protocol::control::MAX_PAGE_KEY_BYTES;
 use quorate_model::state::ClusterState;
 use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
@@ -28,8 +29,6 @@ use crate::admin::members::Query;
 const MAX_KEY_BYTES: usize = 1024;
 const HASH_SEPARATOR: char = '~';
 const HASH_BYTES: usize = 16;
-/// A page ends early rather than have more in its keys, which may be sent to every node.
-const MAX_PAGE_KEY_BYTES: usize = 2 << 20;
 const MAX_SEARCH_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) struct Page<T> {
@@ -121,7 +120,8 @@ where
     Ok(Page { rows, total, next })
 }
 
-/// Removes the rows that do not fit the page, and returns the cursor of the first of them.
+/// Removes the rows that do not fit the page, and returns the cursor of the first of them. The size
+/// of the keys is limited because they may be sent to every node.
 fn end_page<T>(rows: &mut Vec<T>, limit: u32, key: fn(&T) -> String) -> Option<String> {
     let mut bytes = 0;
     let fitting = rows.iter().take_while(|row| {
