@@ -28,6 +28,8 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
 /// By then, the cursors of a connected consumer show what it had acknowledged.
 const CHECKPOINT_WAIT: Duration = Duration::from_secs(2);
 const READERS_PER_QUERY: usize = 256;
+/// Exceeds the longest name, so that each query has a reader.
+const NAME_BYTES_PER_QUERY: usize = 1 << 20;
 const MAX_REASONS: usize = 10;
 
 /// The messages that a change would discard or alter. Each counts once for every consumer.
@@ -214,7 +216,10 @@ async fn of_readers(
 pub(super) async fn backlog(node: &LocalNode, readers: &[ReaderId]) -> Result<u64, Problem> {
     let core = node.core()?;
     let mut messages = 0;
-    for batch in readers.chunks(READERS_PER_QUERY) {
+    let mut remaining = readers;
+    while !remaining.is_empty() {
+        let (batch, rest) = remaining.split_at(batch_len(remaining));
+        remaining = rest;
         let backlogs = core.backlogs_of(batch).await;
         if backlogs.len() < batch.len() || backlogs.iter().any(|backlog| !backlog.complete) {
             return Err(uncounted());
@@ -222,6 +227,16 @@ pub(super) async fn backlog(node: &LocalNode, readers: &[ReaderId]) -> Result<u6
         messages += backlogs.iter().map(|backlog| backlog.messages).sum::<u64>();
     }
     Ok(messages)
+}
+
+/// How many of the first `readers` fit into one query.
+fn batch_len(readers: &[ReaderId]) -> usize {
+    let mut bytes = 0;
+    let fitting = readers.iter().take(READERS_PER_QUERY).take_while(|reader| {
+        bytes += reader.name().len();
+        bytes <= NAME_BYTES_PER_QUERY
+    });
+    fitting.count()
 }
 
 /// What `limits` would discard at once, if they replaced this node's.
@@ -344,4 +359,19 @@ pub(super) async fn of_tenant_storage(
              {messages} of sessions and shared subscriptions"
         )
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn query_is_limited_by_the_number_and_the_size_of_its_names() {
+        let readers = |name_bytes: usize| {
+            let client = ClientId::in_tenant(TenantId::DEFAULT, &"x".repeat(name_bytes)).unwrap();
+            vec![ReaderId::Session(client); READERS_PER_QUERY + 1]
+        };
+        assert_eq!(batch_len(&readers(1_024)), READERS_PER_QUERY);
+        assert_eq!(batch_len(&readers(65_535)), 16);
+    }
 }
