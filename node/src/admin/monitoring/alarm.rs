@@ -252,6 +252,19 @@ mod tests {
     }
 
     #[test]
+    fn backlog_alarm_abbreviates_a_long_name() {
+        let about_group = |last_level: &str| {
+            let filter = format!("$share/g/{}/{last_level}", "`".repeat(65_000));
+            let filter = TopicFilter::in_tenant(TenantId::DEFAULT, &filter).unwrap();
+            alarm_about(ReaderId::Group(filter))
+        };
+        let raised = about_group("a");
+        assert!(serde_json::to_vec(&raised).unwrap().len() < 16 * 1024);
+        assert!(!raised.action.contains("--filter"));
+        assert_ne!(raised.subject, about_group("b").subject);
+    }
+
+    #[test]
     fn history_finds_the_object_only_in_the_subject_of_an_objects_alarm() {
         let jobs = Entity::new(EntityKind::Queue, "jobs");
         let found = recorded_object("object_full", "queue acme:jobs").unwrap();
