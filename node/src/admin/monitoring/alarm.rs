@@ -8,6 +8,7 @@ use quorate_model::object::{ObjectKind, ObjectName};
 use quorate_model::tenant::plain;
 
 use crate::admin::finder::entity_kind;
+use crate::admin::messaging::paging::abbreviate;
 use crate::admin::objects::publishers::with_name;
 use crate::admin::scope::owner_name;
 use crate::terminal::{escape_backquotes, shell_word, with_tenant_flag};
@@ -136,16 +137,22 @@ pub(super) fn backlog_alarm(raised: &LogAlarm, tenants: &Tenants) -> Option<Alar
         return None;
     };
     let tenant = backlog.consumer.tenant();
-    let name = backlog.consumer.plain_name();
-    let (mut holder, advice) = if backlog.consumer.is_group() {
-        let filter = shell_word(&name);
+    let full_name = backlog.consumer.plain_name();
+    // A name can have 64 KiB, and each report of a core would carry it four times, escaped.
+    let short_name = abbreviate(&full_name);
+    let name = short_name.as_deref().unwrap_or(&full_name);
+    let (mut holder, advice) = if short_name.is_some() {
+        let advice = "Bring its clients online, or delete their sessions".to_owned();
+        (format!("consumer {name:?} (abbreviated)"), advice)
+    } else if backlog.consumer.is_group() {
+        let filter = shell_word(name);
         let advice = format!(
             "`quorate route subscribers --filter {filter}` lists its members. Bring them online or \
              add more, remove the group by unsubscribing them all or deleting their sessions"
         );
         (format!("group {name:?}"), advice)
     } else {
-        let command = with_name("quorate session drop", &name, "");
+        let command = with_name("quorate session drop", name, "");
         let advice = format!("Bring it online or speed it up, remove it with `{command}`");
         (format!("session {name:?}"), advice)
     };
@@ -194,8 +201,10 @@ pub(super) fn backlog_alarm(raised: &LogAlarm, tenants: &Tenants) -> Option<Alar
     } else {
         EntityKind::Client
     };
-    raised = raised.about(tenant.qualify(&name));
-    raised = raised.involving(kind, backlog.consumer.name());
+    raised = raised.about(tenant.qualify(name));
+    if short_name.is_none() {
+        raised = raised.involving(kind, backlog.consumer.name());
+    }
     if let Some(user) = &backlog.user {
         raised = raised.involving(EntityKind::User, user.as_str());
     }
