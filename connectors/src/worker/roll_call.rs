@@ -15,9 +15,9 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use quorate_model::ids::{NodeId, ObjectId, Timestamp};
+use quorate_model::ids::{NodeId, ObjectId, Offset, Timestamp};
 use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse, ObjectStats};
-use quorate_model::object::{Object, Options};
+use quorate_model::object::{Object, Options, PartitionOffset};
 use quorate_model::session::event::{CONNECTED_PATTERN, DISCONNECTED_PATTERN};
 use quorate_model::tenant::{TenantId, is_qualified, plain};
 use tokio::time::{Instant, sleep};
@@ -73,7 +73,7 @@ pub(super) async fn run(
         host,
         directory,
         secrets,
-        repaired_losses: position.parse().ok(),
+        repaired_losses: parse_position(sink.id, position),
         has_refused: false,
         chunk: MIN_CHUNK,
     };
@@ -101,8 +101,8 @@ struct RollCall<'a> {
     host: &'a dyn Host,
     directory: &'a dyn ClientDirectory,
     secrets: &'a Options,
-    /// How many messages the sink had lost when its last complete roll call began. `None` if it
-    /// needs one regardless. The sink's position stores this for the next worker.
+    /// How many messages the partition had lost when its last complete roll call began. `None` if
+    /// it needs one regardless. The sink's position stores this for the next worker.
     repaired_losses: Option<u64>,
     /// The sink has refused messages since the current roll call began.
     has_refused: bool,
@@ -308,7 +308,7 @@ impl RollCall<'_> {
 
     async fn save(&mut self, losses: Option<u64>) {
         if self.repaired_losses != losses {
-            let position = losses.map(|count| count.to_string()).unwrap_or_default();
+            let position = losses.map_or_else(String::new, |count| to_position(self.sink, count));
             self.retry(|| self.host.save_position(self.sink, position.clone()))
                 .await;
             self.repaired_losses = losses;
@@ -363,6 +363,19 @@ impl Backlog {
         let mean_bytes = self.stats.held.bytes / self.stats.held.messages.max(1);
         !self.is_refusing && self.waiting() * mean_bytes <= max_bytes / 2
     }
+}
+
+/// A sink has one position, but each partition counts its losses from 0. The position thus has the
+/// partition's number in its upper bits.
+fn to_position(partition: ObjectId, losses: u64) -> String {
+    PartitionOffset::new(partition, Offset::new(losses)).to_string()
+}
+
+/// `None` also for the position of a former partition, which may have missed events since.
+fn parse_position(partition: ObjectId, position: &str) -> Option<u64> {
+    let packed = Offset::new(position.parse().ok()?);
+    let PartitionOffset { number, offset } = PartitionOffset::unpack(packed);
+    (number == partition.partition_number()).then_some(offset.get())
 }
 
 /// The first stored client ID from `from` on that can be one of `tenant`.
@@ -446,6 +459,17 @@ mod tests {
         assert!(backlog(0).has_delivered(Timestamp::new(4)));
         assert!(backlog(99).has_room(100_000));
         assert!(backlog(99).has_delivered(Timestamp::new(5)));
+    }
+
+    #[test]
+    fn position_of_a_former_partition_causes_a_roll_call() {
+        let first = ObjectId::new(7);
+        let later = first.partition(1);
+        assert_eq!(to_position(first, 5), "5");
+        assert_eq!(parse_position(first, "5"), Some(5));
+        assert_eq!(parse_position(first, ""), None);
+        assert_eq!(parse_position(later, &to_position(first, 0)), None);
+        assert_eq!(parse_position(later, &to_position(later, 5)), Some(5));
     }
 
     #[test]
