@@ -49,7 +49,8 @@ async fn export_declarations(
     scope: Scope,
 ) -> Result<Json<Declarations>, Problem> {
     let catalog = catalog::local(&node)?;
-    let toml = blocking(move || Ok(DeclaredObjects::of(&catalog, scope).to_toml())).await?;
+    let quotas = local_tenants(&node)?.quotas(scope.tenant);
+    let toml = blocking(move || Ok(DeclaredObjects::of(&catalog, scope).to_toml(quotas))).await?;
     Ok(Json(Declarations { toml }))
 }
 

@@ -171,12 +171,18 @@ impl DeclaredObjects {
         }
     }
 
-    /// Leaves out the settings that have their defaults.
-    pub(super) fn to_toml(&self) -> String {
+    /// Leaves out the settings that have their defaults. Under a storage quota, the size limit has
+    /// no fixed default: see [`Declaration::fit_into`].
+    pub(super) fn to_toml(&self, quotas: TenantQuotas) -> String {
         let mut text = String::from("# Streams, queues, sinks and sources, for `quorate apply`.\n");
         for ((kind, name), Declaration { spec, .. }) in &self.objects {
             let name = name.plain();
-            let settings = differences(&defaults(*kind), spec).join("\n");
+            let mut implied = defaults(*kind);
+            if quotas.max_stored_bytes.is_some() {
+                // No object has this limit, so each one's is written.
+                implied.max_bytes = 1;
+            }
+            let settings = differences(&implied, spec).join("\n");
             text.push_str(&format!("\n[[{kind}]]\nname = \"{name}\"\n{settings}\n"));
         }
         for (name, descriptor_set) in &self.schemas {
@@ -547,6 +553,10 @@ mod tests {
     const STREAM: &str = "[[stream]]\nname = 'a'\ntopics = ['t/#']\n";
     const QUEUE: &str = "[[queue]]\nname = 'a'\ntopics = ['\"\\', 'u']\n";
 
+    fn exported(declared: &DeclaredObjects) -> String {
+        declared.to_toml(TenantQuotas::default())
+    }
+
     fn plan(before: &str, after: &str, prunes: bool) -> Result<Vec<String>, Problem> {
         plan_from_version(4, before, after, prunes)
     }
@@ -590,7 +600,7 @@ mod tests {
              [[source]]\nname = 'a'\nurl = 'kafka://h/t?start=earliest'\n"
         );
         let declared = DeclaredObjects::parse(&text).unwrap();
-        assert_eq!(DeclaredObjects::parse(&declared.to_toml()), Ok(declared));
+        assert_eq!(DeclaredObjects::parse(&exported(&declared)), Ok(declared));
     }
 
     const ACME: Scope = Scope {
@@ -612,7 +622,7 @@ mod tests {
             assert_eq!(is_qualified, *kind != ObjectKind::Source);
         }
         let in_default_tenant = DeclaredObjects::parse(&text).unwrap();
-        assert_eq!(declared.to_toml(), in_default_tenant.to_toml());
+        assert_eq!(exported(&declared), exported(&in_default_tenant));
     }
 
     #[test]
@@ -625,7 +635,7 @@ mod tests {
                 .values()
                 .all(|draft| draft.spec.spans_tenants())
         );
-        assert_eq!(DeclaredObjects::parse(&declared.to_toml()), Ok(declared));
+        assert_eq!(DeclaredObjects::parse(&exported(&declared)), Ok(declared));
 
         let confined = Scope {
             is_confined: true,
@@ -657,6 +667,19 @@ mod tests {
     }
 
     #[test]
+    fn export_under_a_storage_quota_keeps_a_size_limit_that_equals_the_default() {
+        let quotas = TenantQuotas {
+            max_stored_bytes: Some(2 << 30),
+            ..TenantQuotas::default()
+        };
+        let text = format!("{STREAM}max_bytes = '1GB'\n");
+        let declared = DeclaredObjects::parse_in(ACME, &text).unwrap();
+        let mut imported = DeclaredObjects::parse_in(ACME, &declared.to_toml(quotas)).unwrap();
+        imported.fit_into(quotas);
+        assert_eq!(imported, declared);
+    }
+
+    #[test]
     fn declared_schema_gets_a_version_only_if_it_differs() {
         // A file `m.proto` with an empty message `M`.
         let base64 = BASE64.encode(b"\x0a\x0e\x0a\x07m.proto\x22\x03\x0a\x01M");
@@ -669,7 +692,7 @@ mod tests {
         let first = added(&SchemaRegistry::default()).remove(0);
         assert_eq!(first.id.name.tenant(), ACME.tenant);
         assert!(added(&SchemaRegistry::default().with(first)).is_empty());
-        let exported = declared.to_toml();
+        let exported = declared.to_toml(TenantQuotas::default());
         assert_eq!(DeclaredObjects::parse_in(ACME, &exported), Ok(declared));
 
         for (count, is_valid) in [(MAX_SCHEMAS, true), (MAX_SCHEMAS + 1, false)] {
