@@ -425,6 +425,13 @@ fn is_intact_identity(bytes: &[u8]) -> bool {
     })
 }
 
+/// Whether a file belongs neither to this process's user nor to root. In a shared directory such as
+/// `/tmp`, its owner may have put it there to receive secrets or to redirect writes.
+pub(crate) fn belongs_to_another_user(metadata: &fs::Metadata) -> bool {
+    let owner = metadata.uid();
+    owner != 0 && owner != rustix::process::geteuid().as_raw()
+}
+
 /// The user and group that own `path` or, if it does not exist, its closest existing ancestor.
 pub(crate) fn inherited_owner(path: &Path) -> Option<(u32, u32)> {
     let path = std::path::absolute(path).ok()?;

@@ -251,7 +251,8 @@ mod tests {
             "quorate cluster status --dir /d",
         ] {
             let cli = Cli::try_parse_from(line.split(' ')).unwrap();
-            assert_eq!(cli.global.data_dir(), PathBuf::from("/d"), "{line}");
+            let dir = cli.global.data_dir(|| true).unwrap();
+            assert_eq!(dir, PathBuf::from("/d"), "{line}");
         }
     }
 

@@ -9,7 +9,7 @@ use quorate_admin::api::{Problem, Secret};
 
 pub(super) use crate::config::SERVICE_DATA_DIR;
 use crate::config::{DEFAULT_DATA_DIR, has_service};
-use crate::data_dir::ADMIN_SOCKET_FILE;
+use crate::data_dir::{ADMIN_SOCKET_FILE, belongs_to_another_user};
 use crate::terminal::ColorChoice;
 
 const DATA_DIR_ENV_VAR: &str = "QUORATE_NODE__DATA_DIR";
@@ -48,14 +48,19 @@ pub(super) struct GlobalArgs {
 }
 
 impl GlobalArgs {
-    pub(super) fn data_dir(&self) -> PathBuf {
-        let configured = self.configured_dir();
-        configured.unwrap_or_else(|| PathBuf::from(DEFAULT_DATA_DIR))
-    }
-
-    /// Whether `data_dir` takes precedence over the directory of the systemd service.
-    pub(super) fn has_own_dir(&self) -> bool {
-        self.configured_dir().is_some() || Path::new(DEFAULT_DATA_DIR).exists()
+    /// The data directory of the selected node. `is_service_host` says whether the systemd service
+    /// is a candidate.
+    pub(super) fn data_dir(
+        &self,
+        is_service_host: impl FnOnce() -> bool,
+    ) -> Result<PathBuf, Problem> {
+        if let Some(dir) = self.configured_dir() {
+            return Ok(dir);
+        }
+        if is_service_host() {
+            return local_or_service_dir(Path::new(DEFAULT_DATA_DIR));
+        }
+        Ok(PathBuf::from(DEFAULT_DATA_DIR))
     }
 
     fn configured_dir(&self) -> Option<PathBuf> {
@@ -76,17 +81,13 @@ impl GlobalArgs {
         if self.is_remote() {
             return false;
         }
-        if self.has_own_dir() {
-            return self.data_dir() == Path::new(SERVICE_DATA_DIR);
-        }
-        has_service()
+        let dir = self.data_dir(has_service);
+        dir.is_ok_and(|dir| dir == Path::new(SERVICE_DATA_DIR))
     }
 
     pub(super) fn client(&self) -> Result<AdminClient, Problem> {
-        if self.selects_service() {
-            return self.client_in(Path::new(SERVICE_DATA_DIR));
-        }
-        self.client_in(&self.data_dir())
+        let dir = self.data_dir(|| !self.is_remote() && has_service())?;
+        self.client_in(&dir)
     }
 
     /// A client for `--admin`, or else for the node that runs in `dir`.
@@ -104,5 +105,52 @@ impl GlobalArgs {
             "" => client,
             key => client.with_api_key(Secret::new(key)),
         })
+    }
+}
+
+/// Prefers `local`, if it exists. Another user's is an error: that user would receive the passwords
+/// and backups that are meant for the service, which in turn may not be the intended node.
+fn local_or_service_dir(local: &Path) -> Result<PathBuf, Problem> {
+    let Ok(metadata) = local.symlink_metadata() else {
+        return Ok(PathBuf::from(SERVICE_DATA_DIR));
+    };
+    if belongs_to_another_user(&metadata) {
+        let local = local.display();
+        let error = format!("{local} in the working directory belongs to another user");
+        let hint = format!(
+            "for the systemd service, pass --dir {SERVICE_DATA_DIR}; if you trust that user's \
+             directory, pass --dir {local}"
+        );
+        return Err(Problem::usage(error).with_hint(hint));
+    }
+    Ok(local.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::{lchown, symlink};
+
+    use super::*;
+
+    #[test]
+    fn directory_of_another_user_does_not_replace_the_service() {
+        let parent = tempfile::tempdir().unwrap();
+        let local = parent.path().join(DEFAULT_DATA_DIR);
+        let selected = local_or_service_dir(&local).unwrap();
+        assert_eq!(selected, Path::new(SERVICE_DATA_DIR));
+        fs::create_dir(&local).unwrap();
+        assert_eq!(local_or_service_dir(&local).unwrap(), local);
+
+        if !rustix::process::geteuid().is_root() {
+            return;
+        }
+        let link = parent.path().join("link");
+        symlink(parent.path(), &link).unwrap();
+        for path in [local, link] {
+            lchown(&path, Some(65_534), None).unwrap();
+            let problem = local_or_service_dir(&path).unwrap_err();
+            assert!(problem.error.contains("belongs to another user"));
+        }
     }
 }

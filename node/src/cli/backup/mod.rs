@@ -15,7 +15,7 @@ use quorate_model::state::RestoredConnectors;
 use self::create::CreateArgs;
 use self::encryption::Identities;
 pub(super) use self::info::describe_data;
-use super::global::{GlobalArgs, SERVICE_DATA_DIR};
+use super::global::GlobalArgs;
 use super::setup::service;
 use crate::process::block_on;
 use crate::terminal::{Failure, Output, one_line};
@@ -90,11 +90,7 @@ pub(super) fn run(
             json,
         } => {
             let keys = Identities::load(identity.as_deref())?;
-            let dir = if !global.has_own_dir() && service::check_control().is_ok() {
-                PathBuf::from(SERVICE_DATA_DIR)
-            } else {
-                global.data_dir()
-            };
+            let dir = global.data_dir(|| service::check_control().is_ok())?;
             let connectors = if pause_connectors {
                 RestoredConnectors::Paused
             } else {
