@@ -90,4 +90,14 @@ mod tests {
         remove_abandoned(parent.path()).unwrap();
         assert!(in_use.1.exists() && !abandoned.1.exists());
     }
+
+    #[test]
+    fn data_directory_of_a_stopped_node_is_kept() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join(format!("{DIR_PREFIX}core1"));
+        fs::create_dir(&dir).unwrap();
+        File::create(dir.join("lock")).unwrap();
+        remove_abandoned(parent.path()).unwrap();
+        assert!(dir.exists());
+    }
 }
