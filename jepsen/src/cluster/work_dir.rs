@@ -11,8 +11,9 @@ use rustix::fs::{FlockOperation, flock};
 use tempfile::TempDir;
 
 const DIR_PREFIX: &str = "jepsen-";
-/// Locked for as long as the harness runs.
-const LOCK_FILE: &str = "lock";
+/// Locked for as long as the harness runs. It also marks the directory as one to delete, so its
+/// name differs from that of the lock in a node's data directory.
+const LOCK_FILE: &str = "harness.lock";
 
 pub(super) struct WorkDir {
     directory: TempDir,
