@@ -2,6 +2,7 @@
 # replicants, which serve MQTT clients. The cookie admits cores, and the replicant secret admits
 # replicants. Run from the repository root:
 #
+#   chmod 700 deploy/docker
 #   openssl rand -hex 32 > deploy/docker/cookie
 #   openssl rand -hex 32 > deploy/docker/replicant-secret
 #   docker build -f deploy/docker/Dockerfile -t quorate .
