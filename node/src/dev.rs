@@ -18,9 +18,9 @@ mod process;
 mod report;
 mod summary;
 
-use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -119,7 +119,10 @@ enum ClusterDir {
 impl ClusterDir {
     fn open(dir: Option<&Path>) -> Result<Self, Failure> {
         let Some(dir) = dir else {
-            let created = tempfile::Builder::new().prefix("quorate-dev-").tempdir();
+            let created = tempfile::Builder::new()
+                .prefix("quorate-dev-")
+                .permissions(Permissions::from_mode(0o700))
+                .tempdir();
             let created = created.map_err(|error| {
                 Failure::internal(format!("cannot create a temporary directory: {error}"))
             })?;
@@ -236,5 +239,19 @@ async fn stop(nodes: &mut [NodeProcess], signals: &mut Signals, output: &Output)
         output.warning(&format!("killing {}", node.plan.node_name()));
         node.kill();
         node.wait().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn temporary_directory_is_private() {
+        let Ok(dir) = ClusterDir::open(None) else {
+            panic!("cannot create the directory");
+        };
+        let mode = dir.path().metadata().unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o700);
     }
 }
