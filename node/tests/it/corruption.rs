@@ -9,7 +9,7 @@ use std::process::Command;
 
 use quorate_model::retained::QoS;
 
-use crate::support::assertions::{EXIT_CONFIG, assert_refused};
+use crate::support::assertions::{EXIT_CONFIG, EXIT_NOT_ALLOWED, assert_refused};
 use crate::support::client::connect_v5;
 use crate::support::cluster::Cluster;
 use crate::support::load::reserve_nodes;
@@ -174,6 +174,29 @@ fn core_without_identity_or_discovery_forms_no_cluster() {
     let store = raft_store_dir(&core);
     damage_identity(&core);
     assert_refuses_twice(&core, "the identity file is damaged");
+    assert!(store.exists());
+}
+
+/// The next start of a new cluster would delete the store, which may be the only copy.
+#[test]
+fn core_without_identity_refuses_init_while_it_has_a_store() {
+    let base_dir = tempfile::tempdir().unwrap();
+    let mut core = Node::start_standalone(base_dir.path(), "core1");
+    core.terminate();
+    let store = raft_store_dir(&core);
+    fs::remove_file(core.dir.join("identity")).unwrap();
+    let seed = core.core_address();
+    core.settings.extend([
+        "node.cookie=a secret of all these nodes".to_owned(),
+        "cluster.discovery_strategy=static".to_owned(),
+        format!("cluster.static.seeds={seed}"),
+    ]);
+    core.start();
+    wait_until("the node responds", || core.status());
+
+    let output = core.cli("node init");
+    let error = ["the identity file is damaged or missing"];
+    assert_refused(&output, EXIT_NOT_ALLOWED, &error, "the only copy");
     assert!(store.exists());
 }
 
