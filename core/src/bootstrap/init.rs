@@ -26,6 +26,9 @@ pub enum InitError {
     InCluster { cluster: String },
     #[error("this node is joining a cluster")]
     Joining,
+    /// The node has a store that it cannot use, and that may be the only copy of a cluster.
+    #[error("{damage}; a new cluster would replace this core's data")]
+    HasEarlierData { damage: String },
     #[error("this node is stopping; it will resume forming its cluster after a restart")]
     Stopping,
     /// The discovery backend did not register this cluster, for example because it knows another.
@@ -53,6 +56,11 @@ pub(crate) async fn form_single_node_cluster(
     }
     if identity.pending_join.is_some() {
         return Err(InitError::Joining);
+    }
+    if let Some(damage) = identity.damage
+        && context.platform.has_earlier_data()
+    {
+        return Err(InitError::HasEarlierData { damage });
     }
     let discovery = context.settings.bootstrap_mode.discovery();
     if discovery.is_some() {

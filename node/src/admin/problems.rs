@@ -182,6 +182,11 @@ pub(crate) fn from_init_error(error: &InitError) -> Problem {
     match error {
         InitError::InCluster { .. } => problem(Code::NotAllowed).with_hint(STATUS_HINT),
         InitError::Joining | InitError::Stopping => problem(Code::TryAgain),
+        InitError::HasEarlierData { .. } => problem(Code::NotAllowed).with_hint(
+            "the data directory may be the only copy: start the other cores, or see \
+             docs/guides/replace-a-core.md; to start empty, stop this node and move the directory \
+             aside",
+        ),
         // The discovery backend, such as etcd, did not register the new cluster.
         InitError::ClaimFailed(_) => problem(Code::NotAllowed),
         InitError::Promised { .. } => problem(Code::NotAllowed).with_hint(PROMISED_HINT),
