@@ -238,6 +238,18 @@ mod tests {
     }
 
     #[test]
+    fn topic_with_the_prefix_eq_is_refused() {
+        for (topic, is_valid) in [("eq a/#", false), ("eq a", false), ("eq/a b", true)] {
+            let update = RuleUpdate {
+                topic: Some(topic.to_owned()),
+                ..RuleUpdate::default()
+            };
+            let rule = Rule::new(Permission::Deny, Action::All, RuleTopic::Any);
+            assert_eq!(updated_rule(rule, &update).is_ok(), is_valid, "{topic}");
+        }
+    }
+
+    #[test]
     fn topic_has_at_most_eight_placeholders() {
         for (rest, is_valid) in [("", true), ("${clientid}", false)] {
             let update = RuleUpdate {
