@@ -91,6 +91,13 @@ pub(super) fn updated_rule(mut rule: Rule, request: &RuleUpdate) -> Result<Rule,
         None => rule.action,
     };
     if let Some(topic) = &request.topic {
+        // As part of a filter, the prefix would give a denial that is listed like a literal one,
+        // but does not match.
+        if topic.starts_with("eq ") {
+            let error = "invalid topic: only an import or the access file can add a rule with `eq`";
+            let hint = "omit `eq` to apply the rule to all topics of the filter";
+            return Err(Problem::usage(error).with_hint(hint));
+        }
         rule.topic = RuleTopic::filter(topic).map_err(|error| invalid("topic", error))?;
         check_placeholders(&rule)?;
     }
