@@ -8,15 +8,18 @@ use std::time::{Duration, Instant};
 
 use quorate_conf::{ByteSize, ListenerConfig};
 use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::command::Command;
 use quorate_mqtt::packet::{Connect, Packet, Publish};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
+use quorate_test_support::wait::block_on_timeout;
 use socket2::{Domain, Socket, Type};
 
 use crate::support::users::{Users, connect_as, mosquitto_hash};
 use crate::support::{
-    Client, Connector, TestBroker, TestCa, connect_client, encode_packet, last_will, message,
-    open_client, tcp_listener, wait_until,
+    Client, Connector, TEST_TIMEOUT, TestBroker, TestCa, connect_client, encode_packet, last_will,
+    message, open_client, tcp_listener, wait_until,
 };
 
 /// Runs one client per transport, in parallel. Each publishes a burst of `messages` to a topic to
@@ -145,6 +148,38 @@ fn rate_limit_does_not_hide_a_disconnect_from_a_takeover() {
     let mut second = broker.connect(&connect);
     second.send_publish(&message("status", QoS::AtMostOnce, b"online"));
     watcher.expect_message("status", b"online");
+}
+
+#[test]
+fn rate_limit_does_not_hide_a_disconnect_from_a_kick_or_a_session_drop() {
+    for drops_session in [false, true] {
+        let mut limited = tcp_listener();
+        limited.common.max_bytes_rate = Some(ByteSize::new(1_000));
+        let broker = TestBroker::with_listeners(vec![limited]);
+        let mut watcher = broker.watcher("status");
+        let connect = Connect {
+            will: Some(last_will("status", QoS::AtMostOnce, b"offline")),
+            ..Connect::new(Version::V5, "device")
+        };
+        let mut first = broker.connect(&connect);
+        first.send_publish(&message("data", QoS::AtMostOnce, &[0; 20_000]));
+        first.send_disconnect();
+
+        let client = ClientId::in_tenant(broker.tenant, "device").unwrap();
+        if drops_session {
+            broker.control_plane.commit(Command::DropSession { client });
+        } else {
+            let admin = broker.broker().admin();
+            block_on_timeout(TEST_TIMEOUT, admin.kick(client)).unwrap();
+        }
+        let metrics = broker.broker().metrics();
+        wait_until(|| metrics.clients.load(Ordering::Relaxed) == 1);
+
+        // This message would wait for the will.
+        let mut second = broker.connect(&connect);
+        second.send_publish(&message("status", QoS::AtMostOnce, b"online"));
+        watcher.expect_message("status", b"online");
+    }
 }
 
 #[test]
