@@ -1464,7 +1464,15 @@ impl Reactor {
             Notice::WillDue { will, id } => {
                 ownership::request_orphaned_will(id, &will, &mut self.turn);
             }
-            Notice::Kicked { client, epoch } => self.ownership_handler().on_kicked(&client, epoch),
+            Notice::Kicked { client, epoch } => {
+                if let Some(session) = self.sessions.find(&client)
+                    && self.sessions[session].epoch <= epoch
+                    && let Some(key) = self.sessions[session].connection
+                {
+                    self.look_for_disconnect(key);
+                }
+                self.ownership_handler().on_kicked(&client, epoch);
+            }
         }
         self.run_effects();
     }
@@ -2161,13 +2169,16 @@ impl Reactor {
 
     /// Closes the client's connection, and leaves its session. Returns whether it had one to close.
     fn kick(&mut self, client: &ClientId) -> bool {
-        let session = self.sessions.find(client);
-        let Some(session) = session.filter(|key| self.sessions[*key].connection.is_some()) else {
+        let Some(session) = self.sessions.find(client) else {
+            return false;
+        };
+        let Some(key) = self.sessions[session].connection else {
             return false;
         };
         let session = self.sessions.handle(session);
         // The jobs that the client holds must not lose an attempt.
         self.object_handler().excuse(session);
+        self.look_for_disconnect(key);
         let reason = DisconnectReason::new(ReasonCode::AdministrativeAction);
         self.disconnect_each(vec![session], reason);
         true
