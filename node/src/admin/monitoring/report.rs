@@ -363,3 +363,44 @@ pub(super) fn quota_usage(
     }
     usage
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_admin::api::DiskAlarm;
+
+    use super::*;
+
+    #[test]
+    fn core_with_a_full_disk_is_not_fit_for_more_clients() {
+        let report = |disk_alarm| Report {
+            state: NodeState::Follower,
+            details: NodeDetails {
+                term: 1,
+                revision: 1,
+                follows: None,
+                degraded_links: Vec::new(),
+                lease_left_ms: 1_000,
+                problems: Vec::new(),
+                disk_alarm,
+                uptime_s: 1,
+                cpu_seconds: 0.0,
+                memory_bytes: 0,
+                memory_limit_bytes: None,
+                drain: None,
+                config_problems: Vec::new(),
+                needs_restart: Vec::new(),
+                broker: Some(BrokerDetails::default()),
+            },
+            has_listeners: true,
+            activity: Activity::default(),
+            memory_percent: None,
+            alarms: Vec::new(),
+            overflowed_tenant: None,
+            shard_use: ShardUse::default(),
+            core: None,
+        };
+        assert_eq!(report(None).clients_if_ready(), Some(0));
+        assert_eq!(report(Some(DiskAlarm::Slow)).clients_if_ready(), Some(0));
+        assert_eq!(report(Some(DiskAlarm::Low)).clients_if_ready(), None);
+    }
+}
