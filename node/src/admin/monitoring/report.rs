@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use quorate_admin::api::{
-    Alarm, BrokerDetails, DegradedLink, LinkState, ListenerInfo, LoginCounts, NodeDetails,
-    NodeState, Problem, ShardReplica,
+    Alarm, BrokerDetails, DegradedLink, DiskAlarm, LinkState, ListenerInfo, LoginCounts,
+    NodeDetails, NodeState, Problem, ShardReplica,
 };
 use quorate_broker::{BrokerAdmin, LinkFault};
 use quorate_core::{CoreMetrics, CoreNode, DropCause, Role};
@@ -60,6 +60,7 @@ impl Report {
         let is_ready = self.has_listeners
             && details.lease_left_ms > 0
             && details.problems.is_empty()
+            && details.disk_alarm != Some(DiskAlarm::Low)
             && details.drain.is_none();
         Some(details.broker.as_ref().filter(|_| is_ready)?.clients)
     }
@@ -366,8 +367,6 @@ pub(super) fn quota_usage(
 
 #[cfg(test)]
 mod tests {
-    use quorate_admin::api::DiskAlarm;
-
     use super::*;
 
     #[test]
