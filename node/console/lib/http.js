@@ -58,6 +58,17 @@ export function segment(value) {
 }
 
 /**
+ * A browser resolves `.` and `..`, even if they are encoded. A proxy may also decode the slashes
+ * within a name first, and a device chooses the client ID in the path of its ban.
+ *
+ * @param {string} path
+ */
+function hasDotSegment(path) {
+  const segments = decodeURIComponent(path).split(/[/\\]/);
+  return segments.some((part) => part === '.' || part === '..');
+}
+
+/**
  * Sends a request, and returns the JSON of the response, or null if it has none.
  *
  * @param {Method} method
@@ -65,9 +76,10 @@ export function segment(value) {
  * @param {{key?: ?string, query?: Params, body?: unknown, signal?: AbortSignal}} [options]
  */
 export async function request(method, path, { key, query, body, signal } = {}) {
-  // A browser resolves these segments, even if they are encoded, and so would call another endpoint.
-  if (path.split('/').some((part) => part === '.' || part === '..'))
-    throw new ApiError(400, 'a browser cannot send the name `.` or `..`', 'use the command line');
+  if (hasDotSegment(path)) {
+    const message = 'a request for a name with the segment `.` or `..` could reach another object';
+    throw new ApiError(400, message, 'use the command line on a node');
+  }
 
   /** @type {Record<string, string>} */
   const headers = {};
