@@ -158,6 +158,20 @@ test('an edit is previewed, and reprocesses waiting messages only on request', a
   await tab.region('Earlier editions').waitFor({ state: 'detached' });
 });
 
+test('an accepted loss does not cover an option that is changed afterwards', async (tab) => {
+  await create('source', 'resumed', `mqtt://${CLOSED_PORT}`);
+  await open(tab, 'source?name=resumed');
+  await tab.button('Edit').click();
+  await tab.submit(tab.dialog, { URL: 'mqtt://127.0.0.1:2', 'Skip connection test': true }, 'Save');
+  await tab.fill(tab.dialog, { 'Accept the loss': true });
+  const [request] = await Promise.all([
+    tab.page.waitForRequest((request) => request.method() === 'PATCH'),
+    tab.submit(tab.dialog, { 'Local prefix': 'local/' }, 'Save'),
+  ]);
+  assert.equal(new URL(request.url()).searchParams.get('force'), 'false');
+  await cluster.call('DELETE', 'sources/resumed?force=true');
+});
+
 test('a URL of another kind replaces the options', async (tab) => {
   await create('sink', 'moved', `http://old:old@${CLOSED_PORT}/?token=old`, {
     options: { method: 'PUT' },
