@@ -3,7 +3,7 @@
 import { present } from './assert.js';
 import { notice, prose } from './components.js';
 import { descendant, h } from './dom.js';
-import { button, field, form, iconButton, submitButton } from './form.js';
+import { button, controlsOf, field, form, iconButton, submitButton, valueOf } from './form.js';
 import { ApiError } from './http.js';
 import { refreshAll } from './resource.js';
 import { toast } from './toast.js';
@@ -88,14 +88,20 @@ export function formDialog({
 }) {
   const warning = h('div.form', { role: 'alert', hidden: true });
   /** @type {?string} */
-  let warnedValues = null;
+  let warnedInput = null;
+
+  /** Unlike the values, this includes controls without a name, such as a connector's options. */
+  function currentInput() {
+    const controls = controlsOf(present(warning.closest('form')));
+    return JSON.stringify(controls.filter((control) => !warning.contains(control)).map(valueOf));
+  }
 
   /**
    * @param {ApiError} refusal
-   * @param {V} values
+   * @param {string} input
    */
-  function warn(refusal, values) {
-    warnedValues = JSON.stringify(values);
+  function warn(refusal, input) {
+    warnedInput = input;
     // The checkbox has no name, so that it is not among the values.
     const consent = field(null, 'Accept the loss', {
       type: 'checkbox',
@@ -106,9 +112,12 @@ export function formDialog({
     descendant(consent, 'input').focus();
   }
 
-  /** @param {V} values */
-  async function send(values) {
-    const isWarned = warnedValues === JSON.stringify(values);
+  /**
+   * @param {V} values
+   * @param {string} input
+   */
+  async function send(values, input) {
+    const isWarned = warnedInput === input;
     if (isWarned) return submit(values, descendant(warning, 'input').checked);
     try {
       return await submit(values, false);
@@ -135,14 +144,15 @@ export function formDialog({
           cancel,
           present(cancel.closest('dialog')?.querySelector('.dialog-close button')),
         ];
+        const input = currentInput();
         let result;
         try {
           for (const exit of exits) exit.toggleAttribute('disabled', true);
-          result = await send(values);
+          result = await send(values, input);
         } catch (error) {
           const { message } = /** @type {Failure} */ (error);
           if (closed.aborted) return toast(`${title} failed`, prose(message), 'bad');
-          if (error instanceof ApiError && error.discards) return warn(error, values);
+          if (error instanceof ApiError && error.discards) return warn(error, input);
           throw error;
         } finally {
           for (const exit of exits) exit.toggleAttribute('disabled', false);
