@@ -107,6 +107,17 @@ test('a listener is added, edited and removed', async (tab) => {
   await card.waitFor({ state: 'detached' });
 });
 
+test('adding a listener does not change one of the same name', async (tab) => {
+  await tab.logIn();
+  await tab.visit('Listeners');
+  await tab.seesRow('Listeners', 'tcp.default');
+  await tab.button('Add listener').click();
+  await tab.submit(tab.dialog, { Name: 'default', Address: '127.0.0.1:0' }, 'Add');
+  await tab.sees('already exists', tab.dialog);
+  const { values } = await cluster.get('cluster/config');
+  assert.ok(!('listeners.tcp.default.bind' in values));
+});
+
 test("a node's page shows the configuration that is not in force", async (tab) => {
   await editResponses(tab, 'cluster/topology', ({ nodes }) => {
     nodes[0].details.config_problems = ['mqtt.session_expiry_max: too short'];
