@@ -1,5 +1,6 @@
 /** Dialogs that change the listeners and authenticators of the whole cluster. */
 
+import { topology } from './cluster.js';
 import { mono, nodeLinks, notice, prose } from './components.js';
 import { confirmDialog, formDialog, openDialog } from './dialog.js';
 import { h } from './dom.js';
@@ -62,10 +63,25 @@ export function addListener(kinds) {
       ),
     ],
     action: 'Add',
-    submit: ({ kind, name, ...keys }, force) =>
-      setChanged(`listeners.${kind}.${name.trim()}`, keys, force),
+    submit({ kind, name, ...keys }, force) {
+      const id = `${kind}.${name.trim()}`;
+      // The API only sets keys, so it would change that listener.
+      if (isOpen(id)) throw new Error(`the listener \`${id}\` already exists; edit it instead`);
+      return setChanged(`listeners.${id}`, keys, force);
+    },
     done: (outcome) => showOutcome('Listener added', outcome),
   });
+}
+
+/**
+ * Whether any node is known to have this listener open.
+ *
+ * @param {string} id Such as `tcp.default`.
+ */
+function isOpen(id) {
+  const nodes = topology.data?.nodes ?? [];
+  const listeners = nodes.flatMap(({ details }) => details?.broker?.listeners ?? []);
+  return listeners.some(({ name }) => name === id);
 }
 
 /**
