@@ -250,3 +250,16 @@ test('a sink captures the messages of all tenants', async (tab) => {
   await tab.follow('probe', tab.rows('Waiting messages'));
   await selector(tab, 'acme').waitFor();
 });
+
+test("another tenant's publisher does not link to a client of the default tenant", async (tab) => {
+  const settings = { name: 'pool', url: 'http://127.0.0.1:1', topics: ['p'], all_tenants: true };
+  const sink = await cluster.post('sinks?no_test=true', settings);
+  const share = (client) => ({ client, percent: 50, description: client });
+  sink.largest_publishers = [share('acme:probe'), share('gauge')];
+  await tab.page.route('**/sinks/pool', (route) => route.fulfill({ json: sink }));
+  await tab.logIn();
+  await tab.page.goto(`${cluster.url}/#/sink?name=pool`);
+  await tab.seesRow('Largest publishers', 'acme:probe');
+  const links = tab.rows('Largest publishers').getByRole('link');
+  assert.deepEqual(await links.allInnerTexts(), ['gauge']);
+});
