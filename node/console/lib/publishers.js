@@ -14,12 +14,6 @@ import { toast } from './toast.js';
 
 /** @typedef {{user?: Maybe<string>, client?: Maybe<string>}} Publisher */
 
-/** @type {Column<Publisher>[]} */
-const PUBLISHER_COLUMNS = [
-  column('User', ({ user }) => untrusted(user)),
-  column('Client', ({ client }) => clientLink(client)),
-];
-
 /** @type {Column<Api.PublisherShare>} */
 const SHARE_COLUMN = numberColumn(
   'Share',
@@ -66,22 +60,35 @@ export function publisherCards(object) {
   const browse = ({ user, client }) =>
     link(`/${kind}`, { name, view: 'dead-letters', user, client }, 'Show');
   const cards = [
-    sharesCard('Largest publishers', largest_publishers, purge),
-    sharesCard('Publishers of dead letters', dead_letter_publishers, browse),
+    sharesCard(object, 'Largest publishers', largest_publishers, purge),
+    sharesCard(object, 'Publishers of dead letters', dead_letter_publishers, browse),
   ].filter(Boolean);
   return cards.length > 0 && h('div.stack', { key: 'publishers' }, cards);
 }
 
 /**
+ * In a sink over all tenants, `a:b` is the client `b` of the tenant `a` if that exists, and otherwise
+ * a client of the default tenant. A share does not tell which, so such an ID gets no link.
+ *
+ * @param {Api.ObjectInfo} object
+ * @param {Maybe<string>} client
+ */
+function clientCell({ all_tenants }, client) {
+  return all_tenants && client?.includes(':') ? untrusted(client) : clientLink(client);
+}
+
+/**
+ * @param {Api.ObjectInfo} object
  * @param {string} title
  * @param {Api.PublisherShare[]} shares
  * @param {Column<Api.PublisherShare>['cell']} action
  */
-function sharesCard(title, shares, action) {
+function sharesCard(object, title, shares, action) {
   if (shares.length === 0) return null;
   /** @type {Column<Api.PublisherShare>[]} */
   const columns = [
-    ...PUBLISHER_COLUMNS,
+    column('User', ({ user }) => untrusted(user)),
+    column('Client', ({ client }) => clientCell(object, client)),
     SHARE_COLUMN,
     // Nothing selects the messages of the broker and the admin API.
     actionsColumn((share) => (share.user || share.client ? action(share) : muted(NONE))),
