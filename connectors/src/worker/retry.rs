@@ -306,6 +306,22 @@ mod tests {
     }
 
     #[test]
+    fn overlapping_secrets_are_masked_entirely() {
+        let mut secrets = Options::default();
+        secrets.set("header", "X-App: acme-prod\nX-Key: prod-9f8e7d6c");
+        assert_eq!(sanitize("acme-prod-9f8e7d6c!", &secrets, 100), "***!");
+    }
+
+    #[test]
+    fn only_the_start_of_a_long_text_is_searched() {
+        let secret = "x".repeat(4 * MAX_ERROR_BYTES);
+        let mut secrets = Options::default();
+        secrets.set(PASSWORD.name, secret.as_str());
+        let text = format!("bad {secret} tail");
+        assert_eq!(sanitize(&text, &secrets, MAX_ERROR_BYTES), "bad ***");
+    }
+
+    #[test]
     fn secret_in_a_query_is_masked_after_decoding() {
         let mut secrets = Options::default();
         secrets.set("query", "v=1&sig=ab+cd%2Fef%3D");
