@@ -23,6 +23,8 @@ const MAX_JITTER: f64 = 0.25;
 pub(super) const MAX_ERROR_BYTES: usize = 1_024;
 /// Masking anything shorter would garble the text, and reveal it by its context.
 const MIN_MASKED_BYTES: usize = 6;
+/// A tenant chooses both the text and the secrets, and masking costs their product.
+const MAX_SEARCHED_BYTES: usize = 2 * MAX_ERROR_BYTES;
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -220,10 +222,7 @@ pub(super) async fn within<T>(
 /// Makes a server's text fit for display: one line of bounded length, without the secrets that the
 /// server may have quoted from the request.
 pub(super) fn sanitize(text: &str, secrets: &Options, max_bytes: usize) -> String {
-    let mut text = without_prefixes(text).into_owned();
-    for spelling in spellings(secrets) {
-        text = text.replace(&spelling, MASK);
-    }
+    let mut text = masked_start(&without_prefixes(text), secrets);
     // HTTP sends the password in Base64.
     if secrets.get(PASSWORD.name).is_some()
         && let Some((before, _)) = text.split_once("Basic ")
@@ -244,8 +243,33 @@ pub(super) fn sanitize(text: &str, secrets: &Options, max_bytes: usize) -> Strin
     line
 }
 
-/// How a server may quote the secrets or their parts. The longest come first, because one is no
-/// longer recognized once a shorter one within it has been masked.
+/// The first [`MAX_SEARCHED_BYTES`] of `text`, with a mask for each secret that starts in them.
+fn masked_start(text: &str, secrets: &Options) -> String {
+    let spellings = spellings(secrets);
+    let mut masked = String::new();
+    let mut secret_end = 0;
+    for (index, character) in text.char_indices() {
+        if index >= MAX_SEARCHED_BYTES {
+            break;
+        }
+        let rest = &text[index..];
+        let longest = spellings
+            .iter()
+            .find(|spelling| rest.starts_with(spelling.as_str()));
+        if index >= secret_end {
+            match longest {
+                Some(_) => masked.push_str(MASK),
+                None => masked.push(character),
+            }
+        }
+        if let Some(spelling) = longest {
+            secret_end = secret_end.max(index + spelling.len());
+        }
+    }
+    masked
+}
+
+/// How a server may quote the secrets or their parts, the longest first.
 fn spellings(secrets: &Options) -> Vec<String> {
     let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let mut spellings = Vec::new();
