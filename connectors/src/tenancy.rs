@@ -73,6 +73,10 @@ impl Tenancy {
 }
 
 impl AllowList for Tenancy {
+    fn owner(&self) -> u32 {
+        self.id.get()
+    }
+
     fn allows(&self, address: IpAddr) -> bool {
         let mut ranges = self.allowed_targets.iter();
         ranges.any(|range| range.contains(address))

@@ -16,6 +16,9 @@ pub enum Reach {
 }
 
 pub trait AllowList: Send + Sync {
+    /// The clients of one owner share a limit on running name lookups.
+    fn owner(&self) -> u32;
+
     /// `address` is neither IPv4-mapped nor unspecified.
     fn allows(&self, address: IpAddr) -> bool;
 
@@ -30,11 +33,18 @@ impl Reach {
     pub async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let host = host.trim_matches(['[', ']']);
         match self {
-            Self::Any => look_up(&RESOLVER, host, port).await,
+            Self::Any => look_up(&RESOLVER, None, host, port).await,
             Self::Only(list) => {
-                // An error of its own would tell which names exist in the node's network.
-                let addresses = look_up(&LIMITED_RESOLVER, host, port).await;
-                select(&**list, host, addresses.unwrap_or_default())
+                let owner = Some(list.owner());
+                let addresses = match look_up(&LIMITED_RESOLVER, owner, host, port).await {
+                    Ok(addresses) => addresses,
+                    Err(error) if error.kind() == io::ErrorKind::QuotaExceeded => {
+                        return Err(error);
+                    }
+                    // An error of its own would tell which names exist in the node's network.
+                    Err(_) => Vec::new(),
+                };
+                select(&**list, host, addresses)
             }
         }
     }
@@ -42,12 +52,13 @@ impl Reach {
 
 async fn look_up(
     resolver: &'static Resolver,
+    owner: Option<u32>,
     host: &str,
     port: u16,
 ) -> io::Result<Vec<SocketAddr>> {
     let mut addresses = match host.parse() {
         Ok(address) => vec![SocketAddr::new(address, port)],
-        Err(_) => resolver.resolve(&format!("{host}:0")).await?,
+        Err(_) => resolver.resolve(&format!("{host}:0"), owner).await?,
     };
     for address in &mut addresses {
         address.set_port(port);

@@ -296,6 +296,10 @@ async fn unusable_proxy_is_not_bypassed() {
 async fn proxy_does_not_widen_a_limited_reach() {
     struct Nothing;
     impl AllowList for Nothing {
+        fn owner(&self) -> u32 {
+            1
+        }
+
         fn allows(&self, _: IpAddr) -> bool {
             false
         }
