@@ -207,6 +207,41 @@ mod tests {
         assert_eq!(admitted.count(), EXCHANGE_TOTAL_BURST as usize);
     }
 
+    /// The guesses of alice's password that are admitted at one instant, while other attempts keep
+    /// both tables full of entries that are further from recovery than a single guess.
+    fn guesses_during_flood(mut throttle: Throttle, host_of_guess: fn(u32) -> u32) -> u32 {
+        let now = Instant::now();
+        for host in 1..MAX_TRACKED as u32 {
+            let other = attempt(&host.to_string(), host);
+            assert_eq!(throttle.charge(&other, now), Ok(()));
+            assert_eq!(throttle.charge(&other, now), Ok(()));
+        }
+        let mut guesses = 0;
+        for round in 1..100 {
+            let guess = attempt("alice", host_of_guess(round));
+            guesses += u32::from(throttle.charge(&guess, now).is_ok());
+            let new_account = attempt(&format!("new{round}"), 20_000 + round);
+            let _ = throttle.charge(&new_account, now);
+            let new_network = attempt(&round.to_string(), 30_000 + round);
+            assert_eq!(throttle.charge(&new_network, now), Ok(()));
+        }
+        assert_eq!(throttle.accounts.full_at.len(), MAX_TRACKED);
+        guesses
+    }
+
+    #[test]
+    fn flood_does_not_reset_the_limit_of_an_account() {
+        let guesses = guesses_during_flood(Throttle::new(), |round| 10_000 + round);
+        assert_eq!(guesses, ACCOUNT_BURST);
+    }
+
+    #[test]
+    fn flood_does_not_reset_the_limit_of_a_known_login() {
+        let mut throttle = Throttle::new();
+        throttle.record_success(&attempt("alice", 0), Instant::now());
+        assert_eq!(guesses_during_flood(throttle, |_| 0), NETWORK_BURST);
+    }
+
     #[test]
     fn full_table_keeps_throttled_entries() {
         let mut throttle = Throttle::new();
