@@ -5,6 +5,9 @@
 //! a limit, and is refunded unless the password was wrong. An account recovers faster than a
 //! network, so one network cannot exhaust it. Many networks can, but the account's limit does not
 //! apply to those from which the operator has logged in before.
+//!
+//! A replicant can claim any address, and so fill the table of networks. Only the limits of accounts
+//! and of known logins hold against that, so a flood must not displace their entries.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -23,7 +26,8 @@ const EXCHANGE_NETWORK_INTERVAL: Duration = Duration::from_millis(500);
 const EXCHANGE_TOTAL_BURST: u32 = 60;
 const EXCHANGE_TOTAL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A full table forgets the entry that is closest to recovery.
+/// A full table forgets the entry that is closest to recovery. That of accounts first waits for it
+/// to recover.
 const MAX_TRACKED: usize = 4_096;
 /// The oldest successful login is forgotten first.
 const MAX_KNOWN_LOGINS: usize = 1_024;
@@ -35,6 +39,8 @@ pub(super) struct Throttle {
     networks: Buckets<Option<IpAddr>>,
     accounts: Buckets<UserName>,
     known_logins: VecDeque<Attempt>,
+    /// Charged instead of `accounts` for the attempts that are in `known_logins`.
+    known_attempts: Buckets<Attempt>,
 }
 
 impl Throttle {
@@ -43,27 +49,41 @@ impl Throttle {
             networks: Buckets::new(NETWORK_BURST, NETWORK_INTERVAL),
             accounts: Buckets::new(ACCOUNT_BURST, ACCOUNT_INTERVAL),
             known_logins: VecDeque::new(),
+            known_attempts: Buckets::new(NETWORK_BURST, NETWORK_INTERVAL),
         }
     }
 
     /// Charges the attempt, or returns how long the caller must wait.
     pub(super) fn charge(&mut self, attempt: &Attempt, now: Instant) -> Result<(), Duration> {
         let (account, network) = attempt;
+        let is_known = self.known_logins.contains(attempt);
         let mut wait = self.networks.wait(network, now);
-        if !self.known_logins.contains(attempt) {
+        if is_known {
+            wait = wait.max(self.known_attempts.wait(attempt, now));
+        } else {
             wait = wait.max(self.accounts.wait(account, now));
+            wait = wait.max(self.accounts.wait_for_room(account, now));
         }
         if !wait.is_zero() {
             return Err(wait);
         }
         self.networks.charge(network, now);
-        self.accounts.charge(account, now);
+        if is_known {
+            self.known_attempts.charge(attempt, now);
+        } else {
+            self.accounts.charge(account, now);
+        }
         Ok(())
     }
 
-    pub(super) fn refund(&mut self, (account, network): &Attempt, now: Instant) {
+    pub(super) fn refund(&mut self, attempt: &Attempt, now: Instant) {
+        let (account, network) = attempt;
         self.networks.refund(network, now);
-        self.accounts.refund(account, now);
+        if self.known_logins.contains(attempt) {
+            self.known_attempts.refund(attempt, now);
+        } else {
+            self.accounts.refund(account, now);
+        }
     }
 
     pub(super) fn record_success(&mut self, attempt: &Attempt, now: Instant) {
@@ -130,8 +150,21 @@ impl<K: Ord + Clone> Buckets<K> {
         self.debt(key, now).saturating_sub(allowance)
     }
 
+    fn lacks_room_for(&self, key: &K) -> bool {
+        self.full_at.len() >= MAX_TRACKED && !self.full_at.contains_key(key)
+    }
+
+    /// How long it takes until charging `key` forgets no debt of another key.
+    fn wait_for_room(&self, key: &K, now: Instant) -> Duration {
+        if !self.lacks_room_for(key) {
+            return Duration::ZERO;
+        }
+        let earliest = self.full_at.values().min();
+        earliest.map_or(Duration::ZERO, |at| at.saturating_duration_since(now))
+    }
+
     fn charge(&mut self, key: &K, now: Instant) {
-        if self.full_at.len() >= MAX_TRACKED && !self.full_at.contains_key(key) {
+        if self.lacks_room_for(key) {
             let fullest = self.full_at.iter().min_by_key(|(_, at)| **at);
             if let Some(fullest) = fullest.map(|(key, _)| key.clone()) {
                 self.full_at.remove(&fullest);
@@ -248,11 +281,24 @@ mod tests {
         let now = Instant::now();
         while throttle.charge(&attempt("alice", 0), now).is_ok() {}
         for host in 1..MAX_TRACKED as u32 + 10 {
-            let other = attempt(&host.to_string(), host);
+            let other = attempt(&(host % 1_000).to_string(), host);
             assert_eq!(throttle.charge(&other, now), Ok(()));
         }
         assert_eq!(throttle.networks.full_at.len(), MAX_TRACKED);
-        assert_eq!(throttle.accounts.full_at.len(), MAX_TRACKED);
         assert!(throttle.charge(&attempt("alice", 0), now).is_err());
+    }
+
+    #[test]
+    fn full_table_admits_an_account_once_another_has_recovered() {
+        let mut throttle = Throttle::new();
+        let now = Instant::now();
+        for host in 1..=MAX_TRACKED as u32 {
+            let other = attempt(&host.to_string(), host);
+            assert_eq!(throttle.charge(&other, now), Ok(()));
+        }
+        let alice = attempt("alice", 0);
+        assert_eq!(throttle.charge(&alice, now), Err(ACCOUNT_INTERVAL));
+        assert_eq!(throttle.charge(&alice, now + ACCOUNT_INTERVAL), Ok(()));
+        assert_eq!(throttle.accounts.full_at.len(), MAX_TRACKED);
     }
 }
