@@ -97,6 +97,18 @@ fn store_that_the_identity_does_not_name_is_kept_while_its_own_is_missing() {
     assert!(other_store.join("db").exists());
 }
 
+/// The store was moved to a host on which a core had already started, and the identity was not.
+#[test]
+fn store_beside_that_of_the_identity_is_kept() {
+    let base_dir = tempfile::tempdir().unwrap();
+    let mut core = Node::start_standalone(base_dir.path(), "core1");
+    core.terminate();
+    let other_store = core.dir.join("raft-0000000000000001");
+    fs::create_dir(&other_store).unwrap();
+    core.start_as_member();
+    assert!(other_store.exists());
+}
+
 #[test]
 fn deleted_message_log_is_not_recreated() {
     let base_dir = tempfile::tempdir().unwrap();
