@@ -102,6 +102,10 @@ impl DataDir {
         self.store_path(node).join(MESSAGE_LOG_DIR)
     }
 
+    pub(crate) fn store_owners(&self) -> Result<Vec<NodeId>, DiskError> {
+        store_owners(&self.path).map_err(|cause| new_disk_error("read", &self.path, cause))
+    }
+
     /// Deletes the Raft stores of all node IDs other than `node`, or every store if `node` is
     /// `None`, and any damaged identity file.
     pub(crate) fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError> {

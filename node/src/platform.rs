@@ -82,6 +82,10 @@ impl Platform for OsPlatform {
         SledEngine::exists(&self.dir.store_path(node))
     }
 
+    fn store_owners(&self) -> Result<Vec<NodeId>, DiskError> {
+        self.dir.store_owners()
+    }
+
     fn has_earlier_data(&self) -> bool {
         self.dir.has_earlier_data()
     }

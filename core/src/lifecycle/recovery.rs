@@ -214,7 +214,8 @@ impl Recovery {
 
         *self.progress.lock() = Some(0);
         let job = self.context.platform.random() as u64;
-        let scratch = self.context.new_node_id();
+        // No node has such an ID, so a start after a crash can tell that the store is left over.
+        let scratch = self.context.new_node_id().reader();
         let source = Source::new(Arc::clone(&active.exports), job, Purpose::Recovery);
         let copy = self.copy(&active, &source, &first_plan, scratch, audit);
         let mut result = source.keep_alive(copy).await;

@@ -46,6 +46,12 @@ pub trait Platform: Send + Sync + 'static {
 
     fn has_store(&self, node: NodeId) -> bool;
 
+    /// The node IDs that have a store, usable or not. Only a platform on which an operator can
+    /// move files needs to list them.
+    fn store_owners(&self) -> Result<Vec<NodeId>, DiskError> {
+        Ok(Vec::new())
+    }
+
     /// Whether there is any store or a damaged identity, which shows that a node without an
     /// identity is not new.
     fn has_earlier_data(&self) -> bool {

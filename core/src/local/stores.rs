@@ -58,3 +58,15 @@ impl Stores {
         .await
     }
 }
+
+/// The owner of a store that `identity` does not account for, if there is one. Such a store may be
+/// the only copy of a cluster. The stores that a join or a recovery prepares do not count.
+pub(crate) fn find_unknown_store(
+    platform: &dyn Platform,
+    identity: &NodeIdentity,
+) -> Result<Option<NodeId>, DiskError> {
+    let joining = identity.pending_join.as_ref().map(|pending| pending.node);
+    let known = [identity.store_owner(), joining];
+    let mut owners = platform.store_owners()?.into_iter();
+    Ok(owners.find(|owner| owner.is_real_node() && !known.contains(&Some(*owner))))
+}

@@ -50,6 +50,7 @@ use crate::local::error::NodeError;
 use crate::local::identity::{MemberStage, Membership, MembershipState, NodeIdentity};
 use crate::local::identity_store::IdentityStore;
 use crate::local::platform::{DiskError, Platform};
+use crate::local::stores::find_unknown_store;
 use crate::membership::join_error::JoinError;
 use crate::membership::operation::{
     LeaveError, MembershipOperation, OperationStatus, OperationStep,
@@ -150,12 +151,7 @@ impl CoreNode {
     async fn resume(&self) -> Result<(), NodeError> {
         let stored = self.identity.get();
         let tasks = self.lifecycle.tasks();
-        // If the identity's store is missing, the identity may be the wrong one, and another store
-        // the only copy of the data.
-        let is_store_missing = stored
-            .store_owner()
-            .is_some_and(|node| !self.context.platform.has_store(node));
-        if stored.damage.is_none() && !is_store_missing {
+        if self.are_other_stores_left_over(&stored)? {
             self.lifecycle.discard_old_stores().await?;
         }
         if let Some(next) = init::initial_state(&self.context, &stored.state)? {
@@ -190,6 +186,35 @@ impl CoreNode {
         };
         tasks.spawn_graceful(repairer.run());
         Ok(())
+    }
+
+    /// Whether an interrupted join, leave or recovery explains all stores but the identity's own.
+    /// Otherwise the identity may be the wrong one, and another store the only copy of the data.
+    fn are_other_stores_left_over(&self, stored: &NodeIdentity) -> Result<bool, DiskError> {
+        let platform = &*self.context.platform;
+        let is_store_missing = stored
+            .store_owner()
+            .is_some_and(|node| !platform.has_store(node));
+        if stored.damage.is_some() || is_store_missing {
+            return Ok(false);
+        }
+        let has_given_up_stores = match &stored.state {
+            MembershipState::InCluster(membership) => membership.stage == MemberStage::Joining,
+            state => matches!(state, MembershipState::Removed { .. }),
+        };
+        if has_given_up_stores {
+            return Ok(true);
+        }
+        let unknown = find_unknown_store(platform, stored)?;
+        if let Some(owner) = unknown {
+            tracing::warn!(
+                store = format!("raft-{owner}"),
+                "the data directory has a store that its identity file does not name; put back \
+                 the matching file or move the store away, because a rebuild, leave or recovery \
+                 deletes it"
+            );
+        }
+        Ok(unknown.is_none())
     }
 
     /// Waits for a fatal error and returns its message. Stays pending while the node is healthy.
