@@ -213,6 +213,54 @@ fn core_without_identity_refuses_init_while_it_has_a_store() {
 }
 
 #[test]
+fn core_without_identity_keeps_its_store_from_a_cluster_that_does_not_know_it() {
+    reserve_nodes(2);
+    let base_dir = tempfile::tempdir().unwrap();
+    let cookie = "node.cookie=a secret of all these nodes";
+    let mut stranger = Node::new(base_dir.path(), "core2");
+    stranger.settings.push(cookie.to_owned());
+    stranger.start_as_member();
+    let mut core = Node::start_standalone(base_dir.path(), "core1");
+    core.terminate();
+    let store = raft_store_dir(&core);
+    fs::remove_file(core.dir.join("identity")).unwrap();
+    core.settings.extend([
+        cookie.to_owned(),
+        "cluster.discovery_strategy=static".to_owned(),
+        format!("cluster.static.seeds={}", stranger.core_address()),
+    ]);
+    core.start();
+    core.wait_for_log("which joining would delete");
+    assert!(store.exists());
+}
+
+#[test]
+fn core_that_awaits_repair_needs_wipe_to_join_another_cluster() {
+    reserve_nodes(3);
+    let base_dir = tempfile::tempdir().unwrap();
+    let stranger = Node::start_standalone(base_dir.path(), "other1");
+    let mut cluster = Cluster::form(base_dir.path(), 2);
+    for core in &mut cluster.cores {
+        core.kill();
+    }
+    let core = &mut cluster.cores[0];
+    let store = raft_store_dir(core);
+    fs::remove_file(store.join("db")).unwrap();
+    core.start();
+    core.wait_for_log("rebuilding this core from its peers");
+    wait_until("the node responds", || core.status());
+
+    let address = stranger.core_address();
+    let token = stranger.create_core_token();
+    let join = format!("node join --core {address} --token {token}");
+    let error = ["which joining would delete"];
+    assert_refused(&core.cli(&join), EXIT_NOT_ALLOWED, &error, "--wipe");
+    assert!(store.exists());
+    core.cli(&format!("{join} --wipe")).expect_success();
+    assert!(!store.exists());
+}
+
+#[test]
 fn core_with_a_lost_shard_rebuilds_itself() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::form(base_dir.path(), 3);
