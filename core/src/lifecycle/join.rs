@@ -20,7 +20,7 @@ use quorate_model::cluster::member::Member;
 use quorate_model::ids::{NodeId, ObjectId, TenantId};
 use quorate_model::object::Partition;
 use quorate_model::state::ClusterState;
-use quorate_transport::admission::{AdmissionError, AdmissionGrant, Applicant};
+use quorate_transport::admission::{AdmissionError, AdmissionGrant, Applicant, KnownCores};
 use quorate_transport::{CaFingerprint, JoinToken, NodeKey};
 use tokio::sync::Notify;
 
@@ -32,6 +32,7 @@ use crate::local::declarations::{Declarations, DeclaredNames};
 use crate::local::identity::{MemberStage, Membership, MembershipState, PendingJoin};
 use crate::local::identity_store::IdentityStore;
 use crate::local::platform::FaultPoint;
+use crate::local::stores::find_unknown_store;
 use crate::membership::join_error::{JoinError, RetryDecision};
 use crate::membership::operation::{OperationStatus, OperationStep};
 
@@ -420,6 +421,9 @@ impl Joiner {
         // leave a member behind in the target cluster.
         if !pending.may_have_been_admitted() {
             self.check_can_abandon_cluster(pending.may_wipe)?;
+            if !pending.may_wipe {
+                self.check_closed_stores(&known_cores)?;
+            }
         }
         let node = pending.node;
         let update = self.identity.update(|identity| {
@@ -482,6 +486,30 @@ impl Joiner {
             Ok(true) => Ok(()),
             Ok(false) | Err(_) => Err(JoinError::NotLoaded),
         }
+    }
+
+    /// Fails if the join would delete a store that is not open, unless it rebuilds this core in its
+    /// own cluster. Such a store cannot be examined, and may be the only copy of its data.
+    fn check_closed_stores(&self, target: &KnownCores) -> Result<(), JoinError> {
+        let identity = self.identity.get();
+        // Without a membership, only the name shows that this core belongs to the target.
+        let is_rebuild = match identity.membership() {
+            Some(membership) => membership.cluster == target.cluster,
+            None => target.cores.iter().any(|core| core.name == identity.name),
+        };
+        if is_rebuild {
+            return Ok(());
+        }
+        let damaged = identity
+            .store_owner()
+            .filter(|_| self.lifecycle.awaits_repair());
+        let unknown =
+            find_unknown_store(&*self.context.platform, &identity).map_err(JoinError::node)?;
+        let Some(owner) = damaged.or(unknown) else {
+            return Ok(());
+        };
+        let summary = format!("the store raft-{owner} of a former membership");
+        Err(JoinError::HasData { summary })
     }
 
     /// Checks that this node can abandon its current cluster: it must be the only member, and hold
