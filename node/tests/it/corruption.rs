@@ -210,6 +210,11 @@ fn core_without_identity_refuses_init_while_it_has_a_store() {
     let error = ["the identity file is damaged or missing"];
     assert_refused(&output, EXIT_NOT_ALLOWED, &error, "the only copy");
     assert!(store.exists());
+
+    // Nor does a start without discovery form a cluster.
+    core.terminate();
+    core.settings.retain(|line| !line.starts_with("cluster."));
+    assert_refuses_twice(&core, "without discovery");
 }
 
 #[test]
