@@ -13,7 +13,7 @@ use crate::lifecycle::driver::Lifecycle;
 use crate::local::bootstrap_mode::{BootstrapDiscovery, BootstrapMode};
 use crate::local::context::NodeContext;
 use crate::local::error::NodeError;
-use crate::local::identity::{Candidacy, MembershipState};
+use crate::local::identity::{Candidacy, MembershipState, NodeIdentity};
 use crate::local::identity_store::IdentityStore;
 use crate::local::platform::{DiskError, FaultPoint};
 use crate::membership::founding::{
@@ -161,8 +161,9 @@ pub(crate) async fn claim_cluster(
 /// `None` means no change.
 pub(crate) fn initial_state(
     context: &NodeContext,
-    state: &MembershipState,
+    identity: &NodeIdentity,
 ) -> Result<Option<MembershipState>, NodeError> {
+    let state = &identity.state;
     Ok(match (state, &context.settings.bootstrap_mode) {
         (MembershipState::Restored { node }, _) => {
             let membership = founding_membership(context, *node, context.new_cluster_id(), 0)?;
@@ -177,6 +178,10 @@ pub(crate) fn initial_state(
             }))
         }
         (MembershipState::Fresh | MembershipState::Bootstrapping(_), BootstrapMode::SingleNode) => {
+            // An earlier run, with discovery, found the identity lost and wrote this one.
+            if identity.damage.is_some() {
+                return Err(NodeError::IdentityLost);
+            }
             // An earlier run promised another core to help form its cluster. Breaking that
             // promise could result in two clusters.
             if let Some(founder) = state.promised_founder() {

@@ -154,7 +154,7 @@ impl CoreNode {
         if self.are_other_stores_left_over(&stored)? {
             self.lifecycle.discard_old_stores().await?;
         }
-        if let Some(next) = init::initial_state(&self.context, &stored.state)? {
+        if let Some(next) = init::initial_state(&self.context, &stored)? {
             self.identity
                 .update(|identity| identity.state = next)
                 .await?;
