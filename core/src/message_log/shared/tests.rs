@@ -924,6 +924,30 @@ fn expired_job_of_an_ordered_queue_does_not_hold_its_publisher_until_the_commit(
     assert_eq!(dead_letters.messages, 4);
 }
 
+#[test]
+fn retried_dead_letter_holds_back_the_unassigned_job_of_its_publisher() {
+    let mut fixture = Fixture::new();
+    fixture.log.policy.is_ordered = true;
+    fixture.append("a", 3);
+    fixture.store_queue(0);
+    fixture.report(1, vec![registration(QUEUE, UNLIMITED, &[], &[])]);
+    assert_eq!(fixture.receive_offsets(1), [0]);
+    let last_failure = GroupReport {
+        limit: 0,
+        ..failure(0, fixture.log.policy.max_attempts)
+    };
+    fixture.report(1, vec![last_failure]);
+    fixture.commit_outcomes();
+
+    let retry = ObjectCommand::Retry(offsets(&[0]));
+    let time = fixture.log.time;
+    fixture.log.objects.execute(ObjectId::new(1), &retry, time);
+    fixture.report(1, vec![registration(QUEUE, UNLIMITED, &[], &[])]);
+    assert_eq!(fixture.receive_offsets(1), [0]);
+    fixture.report(1, vec![progress(QUEUE, UNLIMITED, &[0], &[])]);
+    assert_eq!(fixture.receive_offsets(1), [1]);
+}
+
 /// Node 1 holds job 1 when the leader changes, and the expiry of job 0 is not committed.
 fn new_leader_after_an_expiry() -> Fixture {
     let mut fixture = Fixture::new();
