@@ -856,8 +856,9 @@ impl GroupDeliveryState {
         if let Some(progress) = tables.progress(schedule.id) {
             self.committed = progress.cursor.offset;
         }
+        // In an ordered queue, a retried dead letter takes the place of its publisher's next message.
         self.queue
-            .retain(|offset, _| schedule.get(*offset).is_some());
+            .retain(|offset, _| schedule.unblocked(*offset).is_some());
         self.turns.retain(|lane, offset| {
             schedule.lane(lane.publisher) == Some(lane) && self.queue.contains_key(&offset)
         });

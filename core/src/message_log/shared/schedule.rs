@@ -439,12 +439,18 @@ impl Schedule {
         first.map(|(_, offset)| *offset)
     }
 
-    /// The message's row, if it is ready.
-    pub(super) fn ready(&self, offset: Offset) -> Option<&Pending> {
+    /// The message's row, if it is loaded and need not wait for an earlier one of its publisher.
+    pub(super) fn unblocked(&self, offset: Offset) -> Option<&Pending> {
         let row = self.get(offset)?;
         let is_next = !self.policy.is_ordered || self.first_of(row.key) == Some(offset);
+        is_next.then_some(row)
+    }
+
+    /// The message's row, if it is ready.
+    pub(super) fn ready(&self, offset: Offset) -> Option<&Pending> {
+        let row = self.unblocked(offset)?;
         let is_due = row.due <= self.now && !self.failed.contains_key(&offset);
-        (is_next && is_due && !self.held.contains(row.key)).then_some(row)
+        (is_due && !self.held.contains(row.key)).then_some(row)
     }
 
     /// The scan has offered every message before `scanned_to`. Only an ordered queue knows all its
