@@ -2,8 +2,10 @@
 
 use std::num::NonZeroU16;
 
+use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::message_log::objects::Failure;
 use quorate_model::object::{DeliveryPolicy, Fill, Overflow};
+use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::packet::{Acknowledgement, Connect, Packet};
 use quorate_mqtt::version::Version;
 use quorate_test_support::client::{message, to_packet_id};
@@ -474,6 +476,30 @@ fn disconnect_by_the_broker_is_not_an_attempt() {
         sim.connect(2, "publisher").publish(&qos1("q/a", b""));
         client.receive();
         delete(sim, stream);
+        assert_eq!(property(&worker(sim, 2, "next").receive(), "attempt"), 1);
+    });
+}
+
+#[test]
+fn ban_or_session_drop_of_a_worker_is_not_an_attempt() {
+    run(cluster(1, 1), |sim| {
+        create_queue(sim, QUICK);
+        sim.connect(2, "publisher").publish(&qos1("q/a", b""));
+        let ban = Command::Ban {
+            subject: BanSubject::Client(ClientId::new("banned").unwrap()),
+            ban: Ban {
+                reason: String::new(),
+                until: None,
+            },
+        };
+        let session_drop = Command::DropSession {
+            client: ClientId::new("dropped").unwrap(),
+        };
+        for (id, command) in [("banned", ban), ("dropped", session_drop)] {
+            let mut client = worker(sim, 2, id);
+            assert_eq!(property(&client.receive(), "attempt"), 1);
+            commit(sim, command);
+        }
         assert_eq!(property(&worker(sim, 2, "next").receive(), "attempt"), 1);
     });
 }
