@@ -82,7 +82,7 @@ impl RevocationHandler<'_> {
                 tracing::debug!("disconnecting client: its listener no longer trusts its CA");
                 let reason = ReasonCode::NotAuthorized;
                 self.sessions
-                    .disconnect(session, reason, self.connections, self.turn);
+                    .revoke(session, reason, self.connections, self.turn);
                 return true;
             }
         }
@@ -114,7 +114,7 @@ impl RevocationHandler<'_> {
             return self.connections.update_rate_limits(key, self.turn.now());
         };
         self.sessions
-            .disconnect(session, reason, self.connections, self.turn);
+            .revoke(session, reason, self.connections, self.turn);
     }
 
     /// Disconnects a QUIC client that has moved to a banned address, and schedules the next check.
@@ -171,7 +171,7 @@ impl RevocationHandler<'_> {
                 entry.drop_cancelled_will(self.turn);
             }
             // The Banned reason code is valid only in CONNACK.
-            sessions.disconnect(
+            sessions.revoke(
                 session,
                 ReasonCode::AdministrativeAction,
                 connections,
@@ -179,13 +179,13 @@ impl RevocationHandler<'_> {
             );
         } else if certificate == CertificateState::Revoked {
             tracing::debug!("disconnecting client: its certificate has been revoked");
-            sessions.disconnect(session, ReasonCode::NotAuthorized, connections, self.turn);
+            sessions.revoke(session, ReasonCode::NotAuthorized, connections, self.turn);
         } else if certificate == CertificateState::Missing {
             tracing::debug!("disconnecting client: its listener now requires a certificate");
-            sessions.disconnect(session, ReasonCode::NotAuthorized, connections, self.turn);
+            sessions.revoke(session, ReasonCode::NotAuthorized, connections, self.turn);
         } else if let Err(detail) = settings {
             tracing::debug!("disconnecting client: {detail}");
-            sessions.disconnect(session, ReasonCode::NotAuthorized, connections, self.turn);
+            sessions.revoke(session, ReasonCode::NotAuthorized, connections, self.turn);
         }
         authorization::refresh(session, sessions, connections, self.shared, self.turn);
     }

@@ -353,7 +353,7 @@ fn reload(
     }
     turn.add_work(entry.access.take_work());
     if entry.access.take_has_missed_messages() && entry.connection.is_some() {
-        sessions.disconnect(session, ReasonCode::UseAnotherServer, connections, turn);
+        sessions.revoke(session, ReasonCode::UseAnotherServer, connections, turn);
         return false;
     }
     // An offline session keeps its messages: its client may return with a new password.
@@ -365,7 +365,7 @@ fn reload(
         ?client,
         "disconnecting client: its credentials are no longer valid"
     );
-    sessions.disconnect(session, ReasonCode::NotAuthorized, connections, turn);
+    sessions.revoke(session, ReasonCode::NotAuthorized, connections, turn);
     false
 }
 

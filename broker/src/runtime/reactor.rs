@@ -1087,6 +1087,7 @@ impl Reactor {
                 self.read_handler().on_reviewed(session, has_deferred);
             }
             Effect::SweepCertificates => self.certificate_sweep.restart(self.sessions.slot_count()),
+            Effect::ExcuseJobs(session) => self.object_handler().excuse(session),
             Effect::ReviewObjects(session) => self.object_handler().review_session(session),
             Effect::ReviewObject(change) => {
                 self.object_handler()
@@ -1469,6 +1470,8 @@ impl Reactor {
                     && self.sessions[session].epoch <= epoch
                     && let Some(key) = self.sessions[session].connection
                 {
+                    let session = self.sessions.handle(session);
+                    self.object_handler().excuse(session);
                     self.look_for_disconnect(key);
                 }
                 self.ownership_handler().on_kicked(&client, epoch);

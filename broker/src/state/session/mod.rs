@@ -695,6 +695,21 @@ impl Sessions {
         self.notify(key, input, connections, turn);
     }
 
+    /// Like `disconnect`, for a change of the client's rights or listener. No job can have caused
+    /// that, so those that the client holds lose no attempt.
+    pub(crate) fn revoke(
+        &mut self,
+        key: SessionKey,
+        reason: ReasonCode,
+        connections: &mut Connections,
+        turn: &mut Turn,
+    ) {
+        if self[key].session.is_open() && self[key].filters.has_objects() {
+            turn.emit(Effect::ExcuseJobs(self.handle(key)));
+        }
+        self.disconnect(key, reason, connections, turn);
+    }
+
     /// Restarts the keep-alive timer of the connection's session although no packet was handled.
     pub(crate) fn extend_keep_alive(
         &mut self,

@@ -51,6 +51,8 @@ pub(crate) enum Effect {
     Redispatch(Vec<Redispatch>),
     /// Publish a will that this node has taken, unless it is already being published or removed.
     PublishWill(DueWill),
+    /// The connection is about to be closed, which must cost the jobs that it holds no attempt.
+    ExcuseJobs(SessionHandle),
     /// Stop serving the streams and queues of a connection that has closed.
     ReviewObjects(SessionHandle),
     /// Start or stop serving one subscription to a stream or queue.
