@@ -298,6 +298,43 @@ async fn invalid_or_oversized_publish_becomes_a_dead_letter_and_is_then_acknowle
 }
 
 #[tokio::test]
+async fn source_declares_only_a_valid_payload_as_utf8() {
+    const DECLARED_UTF8: &[u8] = b"\x01\x01";
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let spec = ConnectorSpec {
+        url: format!("mqtt://{}", listener.local_addr().unwrap()),
+        ..ConnectorSpec::default()
+    };
+    let context = Context::for_connection_test(Tenancy::of_default(), Sockets::new(1));
+    let topics = [TopicFilter::new("t").unwrap()];
+    let settings = Settings::new(&spec, &Options::default(), &topics, context).unwrap();
+    let accept = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let connack = Packet::ConnAck(ConnAck::new(ReasonCode::Success));
+        let mut output = Vec::new();
+        encode(Version::V5, &connack, &mut output);
+        output.extend(raw_publish(1, b"t", DECLARED_UTF8, b"text"));
+        output.extend(raw_publish(2, b"t", DECLARED_UTF8, b"\xff"));
+        stream.write_all(&output).await.unwrap();
+        stream
+    };
+    let (source, _stream) = tokio::join!(open_source(&settings, String::new()).unwrap(), accept);
+    let mut source = source.unwrap();
+    let mut batch = Vec::new();
+    while batch.len() < 2 {
+        batch = source.receive().await.unwrap();
+        tokio::task::yield_now().await;
+    }
+
+    let [Incoming::Message(text), Incoming::Message(binary)] = &batch[..] else {
+        panic!("a message would not be published");
+    };
+    assert!(text.properties.starts_with(DECLARED_UTF8));
+    assert!(!binary.properties.starts_with(DECLARED_UTF8));
+    assert_eq!(binary.payload, b"\xff");
+}
+
+#[tokio::test]
 async fn source_reports_a_silent_broker_and_keeps_its_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let spec = ConnectorSpec {
