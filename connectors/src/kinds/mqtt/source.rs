@@ -298,6 +298,10 @@ impl MqttSource<'_> {
         let mut parsed = Vec::new();
         let mut rebuilt = Vec::new();
         let mut properties = parse_properties(&message.properties, &mut parsed).unwrap_or_default();
+        // Brokers need not check this declaration, but a subscriber that does may disconnect.
+        if properties.payload_is_utf8 == Some(true) && str::from_utf8(&message.payload).is_err() {
+            properties.payload_is_utf8 = None;
+        }
         // The subscription may be to a stream or queue of another cluster.
         let remote_topic = published_topic(&message.topic, properties.user_properties.iter());
         let topic = replace_prefix(
