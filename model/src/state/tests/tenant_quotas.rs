@@ -1,5 +1,6 @@
 //! Tests of a tenant's quotas, and of its share of each table.
 
+use super::access::cluster_at;
 use super::*;
 use crate::access::command::{AccessCommand, Edit};
 use crate::access::{TenantEdit, TenantName, TenantQuotas, TenantSettings, UserName};
@@ -176,4 +177,30 @@ fn tenant_leaves_as_much_room_for_events_as_it_uses() {
     assert_eq!(has_room(&cluster.snapshot_round_trip()), [false, true]);
     cluster.accepts(Command::RemoveWill { id: event_id("a") });
     assert_eq!(has_room(&cluster.state), [true, true]);
+}
+
+/// Release 0.3 lets a client choose an ID with the prefix of a tenant, and applies its commands like
+/// any others. It cannot decode `Rejection::TenantDeleted`.
+#[test]
+fn prefix_of_a_tenant_has_no_meaning_in_version_3() {
+    let first_rejections = |tenant: TenantId| {
+        let mut cluster = cluster_at(3);
+        cluster.accepts(Command::SetQuotas(Quotas {
+            retained_bytes: 100_000,
+            session_bytes: 30_000,
+            ..Quotas::DEFAULT
+        }));
+        let names = || (0..1_000).map(|number: u32| number.to_string());
+        let session = names().find_map(|name| connect(&mut cluster, 1, (tenant, &name), 60).err());
+        let retained = names().find_map(|name| {
+            let reply = cluster.run(retain_in(tenant, &name, 2_000));
+            reply.into_result().err()
+        });
+        cluster.snapshot_round_trip();
+        [session.unwrap(), retained.unwrap()]
+    };
+    assert_eq!(first_rejections(ACME), first_rejections(TenantId::DEFAULT));
+
+    let claim = connect(&mut cluster_at(4), 1, (ACME, "a"), 60);
+    assert_eq!(claim, Err(Rejection::TenantDeleted));
 }
