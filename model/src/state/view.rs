@@ -297,6 +297,16 @@ impl ClusterView {
         self.tables.profiles.get(&node)
     }
 
+    /// The tenant whose limits apply to a name with the prefix of `named`. Version 3 has no tenants,
+    /// and release 0.3 accepts any client ID, so there such a name must be applied like any other.
+    pub(crate) fn charged_tenant(&self, named: TenantId) -> TenantId {
+        if named.is_default() || self.cluster_version() < 4 {
+            TenantId::DEFAULT
+        } else {
+            named
+        }
+    }
+
     /// Whether the cluster version has profiles.
     pub fn accepts_profiles(&self) -> bool {
         self.cluster_version() >= 4
@@ -555,8 +565,9 @@ impl ClusterView {
     /// up a publisher's.
     pub(crate) fn has_room_to_keep(&self, topic: &TopicName, retained: &Retained) -> bool {
         let charge = (&retained.owner, retained.size(topic));
+        let tenant = self.charged_tenant(topic.tenant());
         self.replaced_usage
-            .check(self.quotas(), topic.tenant(), charge, None)
+            .check(self.quotas(), tenant, charge, None)
             .is_ok()
     }
 
@@ -594,16 +605,16 @@ impl ClusterView {
             });
         }
         let quotas = self.quotas();
+        let tenant = self.charged_tenant(topic.tenant());
         let replaced = self
             .retained(topic)
             .map(|old| (&old.owner, old.size(topic)));
         if replaced.is_none() {
             let count = self.retained_count() as u64 + 1;
-            let own = self.retained_totals.usage().of_tenant(topic.tenant());
+            let own = self.retained_totals.usage().of_tenant(tenant);
             quotas.check_retained_count(count, own.messages + 1)?;
         }
         let size = retained::row_size(topic, message, owner);
-        let tenant = topic.tenant();
         let growth = size.saturating_sub(replaced.map_or(0, |(_, freed)| freed));
         self.check_stored(CommandLimit::TenantStoredBytes, tenant, 0, growth)?;
         self.retained_totals

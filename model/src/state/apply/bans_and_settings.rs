@@ -29,6 +29,7 @@ pub(super) fn ban(tx: &mut Transaction<'_>, subject: &BanSubject, ban: &Ban) -> 
 }
 
 fn has_room(tx: &Transaction<'_>, tenant: TenantId) -> bool {
+    let tenant = tx.view.charged_tenant(tenant);
     let total = tx.view.ban_count();
     // Counting the tenant's own bans is slow, and needless if there is room even if it has all.
     tenant.has_room(total, total, MAX_BANS)

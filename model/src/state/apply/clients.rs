@@ -331,7 +331,7 @@ pub(super) fn store_event(tx: &mut Transaction<'_>, id: &WillId, event: &Will) -
         // The cluster has announced the loss of this connection already.
         return take_will(tx, id);
     }
-    let tenant = id.client.tenant();
+    let tenant = tx.view.charged_tenant(id.client.tenant());
     let has_room = tx.core.has_room_for_taken_will(tenant, MAX_STORED_EVENTS);
     if !has_room || event.bytes() > MAX_CLAIM_BYTES {
         return Err(Rejection::NoRoomForEvent);

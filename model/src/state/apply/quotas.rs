@@ -39,6 +39,7 @@ pub(super) fn check_group_row(
     tenant: TenantId,
     size: usize,
 ) -> Result<(), Exceeded> {
+    let tenant = tx.view.charged_tenant(tenant);
     let size = size as u64;
     check_stored(tx, CommandLimit::TenantStoredBytes, tenant, size)?;
     let total = tx.core.clients.stored.session_bytes.total() + size;
@@ -155,7 +156,7 @@ pub(super) fn check_will(
 ) -> Result<(), Exceeded> {
     let (user, size) = will.charge(client);
     let usage = &tx.core.clients.stored.will_bytes;
-    let tenant = client.tenant();
+    let tenant = tx.view.charged_tenant(client.tenant());
     let check_growth = |growth: u64| {
         check_stored(tx, CommandLimit::TenantStoredBytes, tenant, growth)?;
         let own = if tenant.is_default() {
@@ -234,7 +235,7 @@ fn check_session_growth(
     let usage = &tx.core.clients.stored.session_bytes;
     let quotas = tx.view.quotas();
     let total = usage.total() + growth as u64;
-    let tenant = client.tenant();
+    let tenant = tx.view.charged_tenant(client.tenant());
     if !tenant.is_default() {
         check_stored(tx, CommandLimit::TenantStoredBytes, tenant, growth as u64)?;
         let own = tx.core.clients.totals.of_tenant(tenant).session_bytes + growth as u64;

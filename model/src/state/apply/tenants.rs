@@ -135,7 +135,8 @@ fn check_authorities(
 /// Rejects a command that would leave a row behind its tenant's deletion. A node may propose one
 /// before it has learnt of that.
 pub(super) fn check_owner(tx: &Transaction<'_>, command: &Command) -> Result<(), Rejection> {
-    if tx.view.policy().tenants().exists(command.storing_tenant()) {
+    let tenant = tx.view.charged_tenant(command.storing_tenant());
+    if tx.view.policy().tenants().exists(tenant) {
         return Ok(());
     }
     Err(Rejection::TenantDeleted)
