@@ -720,6 +720,8 @@ mod v3 {
                 ("listeners.tls.a.max_inflight", "1", true),
                 ("listeners.tls.a.alpn", "[]", true),
                 ("auth.allow_anonymous", "false", true),
+                ("mqtt.allow_byte_order_mark", "false", true),
+                ("admin.oidc.issuer", "https://id.example.com", true),
             ] {
                 assert_eq!(check_key(key, value, 3).is_err(), is_new, "{key}={value}");
                 assert_eq!(check_key(key, value, 4), Ok(()));
