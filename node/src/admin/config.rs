@@ -687,7 +687,8 @@ mod v3 {
                 LIVE_NAMES.contains(&rest.rsplit('.').next().unwrap_or_default())
             }
             Some(("cluster", "max_backup_age")) => false,
-            Some(("mqtt", "max_inflight_by_user")) => false,
+            Some(("mqtt", "allow_byte_order_mark" | "max_inflight_by_user")) => false,
+            Some(("admin", rest)) => !rest.starts_with("oidc"),
             // The value may be in quotes.
             Some(("mqtt", "max_inflight")) => !value.contains("auto"),
             _ => true,
