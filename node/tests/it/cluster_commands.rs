@@ -1,7 +1,7 @@
 //! Tests the output, exit codes and admin API requests of `quorate cluster`, `node` and `token`
 //! against a fake node.
 
-use std::io::{BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::process::{Child, ChildStdout, Stdio};
 
 use quorate_admin::api::{
@@ -11,7 +11,7 @@ use quorate_admin::api::{
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::support::assertions::{EXIT_TRY_AGAIN, assert_contains};
+use crate::support::assertions::{EXIT_TRY_AGAIN, EXIT_UNAVAILABLE, assert_contains};
 use crate::support::command::{run_to_exit, signal, words};
 use crate::support::scripted_node::ScriptedNode;
 
@@ -331,6 +331,39 @@ fn closed_stdout_pipe_is_not_an_error() {
     stdout.read_exact(&mut [0; 8]).unwrap();
     drop(stdout);
     assert_eq!(code_and_stderr(child), (Some(0), String::new()));
+}
+
+#[test]
+fn closed_stdout_pipe_does_not_hide_a_failure() {
+    let node = ScriptedNode::start();
+    let metadata = json!({
+        "shard": null,
+        "verdict": "no_majority",
+        "caught_up": ["core2@h"],
+        "catching_up": [],
+        "damaged": [],
+        "absent": ["core3@h"],
+    });
+    let safety = json!({"verdict": "no_majority", "groups": [metadata]});
+    node.respond("GET /node/safe-to-stop", safety);
+    let drained = json!({"state": "drained", "clients": 0, "moved": 0});
+    node.respond("POST /node/drain", drained);
+    let unverified = json!({"cores": [], "unreachable": ["core3@h"]});
+    node.respond("POST /cluster/scrub", &unverified);
+    node.respond("GET /cluster/scrub", &unverified);
+    for (line, error) in [
+        ("node health --safe-to-stop", "not safe to stop"),
+        ("node drain --catch-up-timeout 1m", "not safe to stop"),
+        ("cluster scrub --now", "not all cores were verified"),
+    ] {
+        let (reader, writer) = io::pipe().unwrap();
+        drop(reader);
+        let mut command = node.command(&words(line));
+        command.stdout(writer).stderr(Stdio::piped());
+        let (code, stderr) = code_and_stderr(command.spawn().unwrap());
+        assert_eq!(code, Some(EXIT_UNAVAILABLE), "{line}");
+        assert_contains(&stderr, error);
+    }
 }
 
 #[test]
