@@ -16,7 +16,7 @@ use super::duration::parse_duration;
 use super::global::GlobalArgs;
 use super::health;
 use super::progress::{Meter, follow};
-use crate::terminal::{Failure, Output, Table};
+use crate::terminal::{Failure, Output, Table, ignore_closed};
 
 #[derive(Debug, Args)]
 pub(super) struct MoveArgs {
@@ -73,7 +73,7 @@ pub(super) async fn drain(
     output: &Output,
 ) -> Result<(), Failure> {
     let started_at = Instant::now();
-    move_clients(global.client()?, &args, output).await?;
+    ignore_closed(move_clients(global.client()?, &args, output).await)?;
     let Some(timeout) = args.catch_up_timeout else {
         return Ok(());
     };
@@ -169,11 +169,12 @@ pub(super) async fn rebalance(
         .await?;
     }
     if args.common.json {
-        output.json(&status)?;
+        ignore_closed(output.json(&status))?;
     } else {
-        output.line(&describe_rebalance(&status))?;
+        ignore_closed(output.line(&describe_rebalance(&status)))?;
         let table = Table::new(&status.nodes).left("NODE", |node| &node.name);
-        output.table(&table.right("CLIENTS", |node| node.clients))?;
+        let table = table.right("CLIENTS", |node| node.clients);
+        ignore_closed(output.table(&table))?;
     }
     match status.state {
         RebalanceState::Stalled if waits && status.nodes.is_empty() => {

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::duration::parse_duration;
 use super::global::GlobalArgs;
-use crate::terminal::{Failure, Output, one_line};
+use crate::terminal::{Failure, Output, ignore_closed, one_line};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// For how long a core that was catching up may then miss its reports.
@@ -64,7 +64,7 @@ pub(super) async fn run(
     };
     for line in &outcome.lines {
         // A line may quote an error from an external discovery server, such as etcd.
-        output.line(&one_line(line))?;
+        ignore_closed(output.line(&one_line(line)))?;
     }
     outcome
         .problem

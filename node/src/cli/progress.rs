@@ -12,7 +12,7 @@ use quorate_admin::{AdminClient, ClientError};
 use tokio::time::{sleep, timeout};
 
 use crate::process::interrupted;
-use crate::terminal::{Failure, Output, one_line};
+use crate::terminal::{Failure, Output, ignore_closed, one_line};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -191,7 +191,7 @@ async fn poll(
                 if output.is_interactive() {
                     meter.show(label(&operation), operation.done.zip(operation.total));
                 } else if step != last_step {
-                    output.line(&step)?;
+                    ignore_closed(output.line(&step))?;
                     last_step = step;
                 }
             }

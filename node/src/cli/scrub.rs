@@ -12,7 +12,7 @@ use quorate_admin::{AdminClient, ClientError};
 use tokio::time::{Instant, sleep};
 
 use super::prompt::{Consent, ask};
-use crate::terminal::{Cell, Failure, Output, Table, one_line};
+use crate::terminal::{Cell, Failure, Output, Table, ignore_closed, one_line};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -37,9 +37,9 @@ pub(super) async fn scrub(
     }
     let report = client.scrub_report().await?;
     if args.json {
-        output.json(&report)?;
+        ignore_closed(output.json(&report))?;
     } else {
-        print_report(&report, output)?;
+        ignore_closed(print_report(&report, output))?;
     }
     let is_damaged = report.cores.iter().any(|core| damage_count(core) > 0);
     let hint = "`quorate cluster alarms` names the damage, and what to do about it";
@@ -191,7 +191,8 @@ pub(super) async fn discard_lost(
 }
 
 fn print_discard(lost: &LostMessages, output: &Output) -> Result<(), Failure> {
-    output.line(&format!("discarding {}", one_line(&lost.description)))
+    let line = format!("discarding {}", one_line(&lost.description));
+    ignore_closed(output.line(&line))
 }
 
 /// A core knows of damage only once it has come across it since its start.

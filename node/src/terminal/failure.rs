@@ -28,6 +28,15 @@ impl Failure {
     }
 }
 
+/// For output that precedes a verdict or further work. `OutputClosed` would end the command there,
+/// and with success.
+pub(crate) fn ignore_closed(printed: Result<(), Failure>) -> Result<(), Failure> {
+    match printed {
+        Err(Failure::OutputClosed) => Ok(()),
+        other => other,
+    }
+}
+
 impl From<ConfigError> for Failure {
     fn from(error: ConfigError) -> Self {
         Self::Configuration(error)

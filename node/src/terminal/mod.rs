@@ -7,7 +7,7 @@ pub(crate) mod stderr;
 mod table;
 mod text;
 
-pub(crate) use self::failure::Failure;
+pub(crate) use self::failure::{Failure, ignore_closed};
 pub(crate) use self::output::Output;
 pub(crate) use self::palette::{ColorChoice, Palette, Tone};
 pub(crate) use self::table::{Cell, Table};

@@ -12,7 +12,7 @@ use super::catalog::{Catalog, NameArgs};
 use crate::cli::access::count;
 use crate::cli::page::PageArgs;
 use crate::cli::prompt::Consent;
-use crate::terminal::{Cell, Failure, Output, Table, display_name, preview};
+use crate::terminal::{Cell, Failure, Output, Table, display_name, ignore_closed, preview};
 
 #[derive(Debug, Args)]
 struct SelectorArgs {
@@ -311,7 +311,7 @@ impl Messages<'_> {
             None => self.retry_selected().await?,
         };
         let text = format!("retried {}", count(retried.count, "dead letter"));
-        output.outcome(json, &retried, &text)?;
+        ignore_closed(output.outcome(json, &retried, &text))?;
         let Some(problem) = retried.problem(self.name) else {
             return Ok(());
         };
