@@ -367,6 +367,36 @@ fn closed_stdout_pipe_does_not_hide_a_failure() {
 }
 
 #[test]
+fn scrub_fails_if_a_core_responds_again_without_a_new_pass() {
+    let responding = |completed_passes: u64| {
+        let core = json!({
+            "node": "core1@h",
+            "is_running": false,
+            "completed_passes": completed_passes,
+            "completed_at": null,
+            "verified_bytes": 0,
+            "repairs": 0,
+            "fetched_bytes": 0,
+            "damaged_files": [],
+            "unrepaired": [],
+        });
+        json!({"cores": [core], "unreachable": []})
+    };
+    let silent = || json!({"cores": [], "unreachable": ["core1@h"]});
+    let node = ScriptedNode::start();
+    for (before, later, code) in [
+        (silent(), [responding(1), responding(1)], EXIT_UNAVAILABLE),
+        (responding(1), [silent(), responding(1)], EXIT_UNAVAILABLE),
+        (responding(1), [silent(), responding(2)], 0),
+    ] {
+        node.respond("POST /cluster/scrub", before);
+        node.respond_in_turn("GET /cluster/scrub", later);
+        let output = node.cli("cluster scrub --now");
+        assert_eq!(output.code, code, "{output:?}");
+    }
+}
+
+#[test]
 fn watch_prints_status_only_when_it_changes() {
     let node = ScriptedNode::start();
     node.respond(STATUS, status());
