@@ -32,8 +32,11 @@ pub(super) async fn scrub(
     args: ScrubArgs,
     output: &Output,
 ) -> Result<(), Failure> {
+    let mut before = None;
     if args.now {
-        await_pass(client, &client.start_scrub().await?, output).await?;
+        let started = client.start_scrub().await?;
+        await_pass(client, &started, output).await?;
+        before = Some(started);
     }
     let report = client.scrub_report().await?;
     if args.json {
@@ -47,7 +50,7 @@ pub(super) async fn scrub(
         let problem = Problem::new(Code::Unavailable, "some damage has not been repaired");
         return Err(problem.with_hint(hint).into());
     }
-    if args.now && !report.unreachable.is_empty() {
+    if before.is_some_and(|before| !are_all_verified(&before, &report)) {
         return Err(Problem::new(Code::Unavailable, "not all cores were verified").into());
     }
     if is_damaged {
@@ -84,7 +87,21 @@ fn damage_count(core: &CoreScrub) -> u64 {
     (entries + core.damaged_files.len()) as u64
 }
 
-/// Waits until each core has completed a pass that began after `before`.
+/// Whether `core` has completed a pass that began after its report `old`.
+fn has_new_pass(old: &CoreScrub, core: &CoreScrub) -> bool {
+    core.completed_passes > old.completed_passes + u64::from(old.is_running)
+}
+
+/// A core that responds now may have missed the start, or the last poll of `await_pass`.
+fn are_all_verified(before: &ScrubReport, report: &ScrubReport) -> bool {
+    let is_verified = |core: &CoreScrub| {
+        let old = before.cores.iter().find(|old| old.node == core.node);
+        old.is_some_and(|old| has_new_pass(old, core))
+    };
+    report.unreachable.is_empty() && report.cores.iter().all(is_verified)
+}
+
+/// Waits until each core that responds has completed a pass that began after `before`.
 async fn await_pass(
     client: &AdminClient,
     before: &ScrubReport,
@@ -100,8 +117,7 @@ async fn await_pass(
             let Some(old) = before.cores.iter().find(|old| old.node == core.node) else {
                 continue;
             };
-            let earlier_passes = old.completed_passes + u64::from(old.is_running);
-            if core.completed_passes > earlier_passes {
+            if has_new_pass(old, &core) {
                 continue;
             }
             if core.is_running {
