@@ -348,9 +348,99 @@ fn placement_findings(topology: &Topology) -> Vec<Alarm> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_admin::api::{
+        BrokerDetails, FaultTolerance, ListenerInfo, NodeDetails, NodeState, Quorum, TopologyNode,
+    };
     use quorate_model::cluster::log_limits::{DiskBudget, SessionLimits};
 
     use super::*;
+
+    fn member(role: &str, zone: Option<&str>, listener_count: usize) -> TopologyNode {
+        let listener = ListenerInfo {
+            name: String::from("tls.default"),
+            address: String::from("0.0.0.0:8883"),
+            connections: 0,
+        };
+        let details = NodeDetails {
+            term: 1,
+            revision: 1,
+            follows: None,
+            degraded_links: Vec::new(),
+            lease_left_ms: 1_000,
+            problems: Vec::new(),
+            disk_alarm: None,
+            uptime_s: 1,
+            cpu_seconds: 0.0,
+            memory_bytes: 0,
+            memory_limit_bytes: None,
+            drain: None,
+            config_problems: Vec::new(),
+            needs_restart: Vec::new(),
+            broker: Some(BrokerDetails {
+                listeners: vec![listener; listener_count],
+                ..BrokerDetails::default()
+            }),
+        };
+        TopologyNode {
+            name: String::new(),
+            id: String::new(),
+            roles: vec![role.to_owned()],
+            zone: zone.map(str::to_owned),
+            state: NodeState::Ready,
+            marked_up: true,
+            suspended: false,
+            version: String::new(),
+            address: String::new(),
+            lag: Some(0),
+            details: Some(details),
+        }
+    }
+
+    /// The names of the findings for two replicants, of which the first has a listener.
+    fn placement(zones: [Option<&str>; 2], listeners_of_second: usize) -> Vec<String> {
+        let topology = Topology {
+            cluster_name: String::new(),
+            this_node: String::new(),
+            leader: None,
+            term: 1,
+            quorum: Quorum {
+                alive: 3,
+                voters: 3,
+                needed: 2,
+            },
+            survives: Some(FaultTolerance {
+                cores: 1,
+                ..FaultTolerance::default()
+            }),
+            stale: false,
+            nodes: vec![
+                member("core", Some("a"), 0),
+                member("replicant", zones[0], 1),
+                member("replicant", zones[1], listeners_of_second),
+            ],
+            shards: Vec::new(),
+        };
+        let findings = placement_findings(&topology).into_iter();
+        findings.map(|finding| finding.name).collect()
+    }
+
+    #[test]
+    fn replicant_without_a_listener_is_no_spare() {
+        let zones = [Some("a"), Some("b")];
+        assert_eq!(placement(zones, 1), Vec::<String>::new());
+        assert_eq!(placement(zones, 0), ["no_spare_replicant"]);
+    }
+
+    #[test]
+    fn replicant_without_a_zone_is_not_in_a_second_one() {
+        for (zones, expected) in [
+            ([Some("a"), Some("a")], "replicants_in_one_zone"),
+            ([Some("a"), None], "replicants_without_zone"),
+            ([None, None], "replicants_without_zone"),
+        ] {
+            assert_eq!(placement(zones, 1), [expected]);
+        }
+    }
 
     #[test]
     fn every_alarm_fails_exactly_one_check() {
