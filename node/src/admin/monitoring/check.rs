@@ -1,6 +1,7 @@
 //! The check before production. It sorts the active alarms by subject, and adds the risks that raise
 //! no alarm because a test cluster may well have them, such as a listener without TLS.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use quorate_admin::api::Severity::{Critical, Warning};
@@ -61,7 +62,12 @@ const SUBJECTS: [Subject; 10] = [
     Subject {
         name: "zones",
         title: "The cluster survives the loss of any zone",
-        findings: &["no_zones", "replicants_in_one_zone", "zone_at_risk"],
+        findings: &[
+            "no_zones",
+            "replicants_in_one_zone",
+            "replicants_without_zone",
+            "zone_at_risk",
+        ],
     },
     Subject {
         name: "disk",
@@ -314,16 +320,20 @@ fn placement_findings(topology: &Topology) -> Vec<Alarm> {
     let mut has_zones = false;
     for node in &topology.nodes {
         has_zones |= node.zone.is_some() && node.roles.iter().any(|role| role == "core");
-        if node.details.is_some() && node.roles.iter().any(|role| role == "replicant") {
+        let details = node.details.as_ref();
+        let broker = details.and_then(|details| details.broker.as_ref());
+        let has_listeners = broker.is_some_and(|broker| !broker.listeners.is_empty());
+        if has_listeners && node.roles.iter().any(|role| role == "replicant") {
             serving.push(node.zone.as_deref());
         }
     }
+    let known_zones: BTreeSet<&str> = serving.iter().flatten().copied().collect();
     match serving[..] {
         [] | [_] => findings.push(alarm(
             "no_spare_replicant",
             Critical,
             "Fewer than two nodes serve clients",
-            "Add a node with the role `replicant`, or restart one that is down.",
+            "Add a node with the role `replicant` and a listener, or restart one that is down.",
         )),
         [Some(zone), ..] if serving.iter().all(|other| *other == Some(zone)) => {
             findings.push(alarm(
@@ -333,6 +343,12 @@ fn placement_findings(topology: &Topology) -> Vec<Alarm> {
                 "Add a node with the role `replicant` in another zone.",
             ));
         }
+        _ if has_zones && known_zones.len() < 2 => findings.push(alarm(
+            "replicants_without_zone",
+            Warning,
+            "Nodes that serve clients have no zone, so all may share a rack or data centre",
+            "Run them in at least two zones, set `node.zone`, and restart them one at a time.",
+        )),
         _ => {}
     }
     if !has_zones {
