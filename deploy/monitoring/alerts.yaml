@@ -89,6 +89,23 @@ groups:
             It is fenced, or cannot join or catch up. Run `quorate node health` on it, and check UDP
             between it and the cores.
 
+      # Any alarm without a rule of its own. It keeps its severity. A follower may be out of date.
+      - alert: QuorateAlarm
+        expr: |
+          max by (job, namespace, alarm, severity) (
+            quorate_alarms{
+              alarm!~"no_quorum|no_leader|node_(down|fenced|lagging)|clock_skew|link_relayed",
+              alarm!~"disk_(low|slow)|no_disk_for_objects|slow_responses|messages_dropped",
+              alarm!~"memory_high|descriptors_low|quota_nearly_full|large_backlog|backup_overdue",
+              alarm!~"object_.*|connector_failing|certificate_expir(ing|ed)|logins_failing"
+            }
+            and on (job, instance) quorate_raft_is_leader == 1
+          )
+        for: 5m
+        annotations:
+          summary: Cluster {{ $labels.job }} has the alarm {{ $labels.alarm }}.
+          description: Run `quorate cluster alarms`, which says what is affected and what to do.
+
   - name: quorate-replication
     rules:
       # A replicant stops being ready at 2,000 entries.

@@ -118,3 +118,23 @@ tests:
         eval_time: 11m
         exp_samples:
           - { labels: '{job="east"}', value: 1 }
+
+  - name: an alarm without a rule of its own alerts, as the leader knows it
+    interval: 1m
+    input_series:
+      - { series: 'quorate_raft_is_leader{job="east", instance="a"}', values: 1x6 }
+      - { series: 'quorate_raft_is_leader{job="east", instance="b"}', values: 0x6 }
+      - series: quorate_alarms{job="east", instance="a", alarm="duplicate_cluster", severity="critical"}
+        values: 1x6
+      - series: quorate_alarms{job="east", instance="a", alarm="disk_low", severity="critical"}
+        values: 1x6
+      - series: quorate_alarms{job="east", instance="b", alarm="file_refused", severity="warning"}
+        values: 1x6
+    alert_rule_test:
+      - alertname: QuorateAlarm
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: east, alarm: duplicate_cluster, severity: critical }
+            exp_annotations:
+              summary: Cluster east has the alarm duplicate_cluster.
+              description: Run `quorate cluster alarms`, which says what is affected and what to do.

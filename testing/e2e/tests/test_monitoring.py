@@ -157,8 +157,10 @@ def check_healthy(prometheus, nodes):
     selectors = set(SELECTOR.findall(" ".join(queries + [rule["query"] for rule in rules])))
     # This cluster has no certificate files; alert_scenarios.yaml covers the rule for those.
     selectors = {selector for selector in selectors if "certificate!~" not in selector}
+    core, *_, replicant, drained = nodes.values()
+    # Only an active alarm has a series.
+    core.cli("node", "drain", "--node", drained.full_name)
     # Only an object that keeps growing has a time until it is full.
-    core, *_, replicant = nodes.values()
     core.cli("queue", "create", "filling", "--topic", "filling", "--max-bytes=10MB")
     with connect(replicant, "filler") as filler:
         for _ in range(60):
@@ -173,6 +175,11 @@ def check_healthy(prometheus, nodes):
             fill_and_find_unmatched,
         )
     core.cli("queue", "delete", "filling", "--yes")
+    expect_eventually(
+        "the alarm of the drained node makes QuorateAlarm pending",
+        lambda: prometheus.without_data(['ALERTS{alertname="QuorateAlarm", alarm="node_draining"}']),
+    )
+    core.cli("node", "undrain", "--node", drained.full_name)
     expect_eventually(
         f"all {len(rules)} rules evaluate",
         lambda: [

@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use axum::Json;
 use axum::extract::State;
+use prometheus_client::metrics::gauge::ConstGauge;
 use quorate_admin::api::{Alarm, AlarmHistory, Problem, RecordedAlarm, Severity};
 use quorate_model::cluster::alarm_history::{AlarmId, AlarmPeriod};
 use quorate_model::cluster::clock::ClockOffset;
@@ -21,6 +22,7 @@ use utoipa_axum::routes;
 
 use super::alarm::recorded_object;
 use super::alarms::NO_QUORUM;
+use super::scrape::Scrape;
 use crate::admin::local_node::{Consistency, HandlerState, LocalNode, Router};
 
 /// These bound the size of a command. The most severe alarms are recorded.
@@ -64,6 +66,30 @@ fn period_info(period: AlarmPeriod, offset: ClockOffset) -> RecordedAlarm {
         raised: offset.format(period.raised),
         cleared: period.cleared.map(|time| offset.format(time)),
     }
+}
+
+/// Omits the subjects, which can name tenants.
+pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
+    let Some(core) = node.core().ok().and_then(|core| core.core()) else {
+        return;
+    };
+    let mut counts = BTreeMap::<_, u64>::new();
+    for AlarmPeriod { id, .. } in core.read_stale(open_periods).value {
+        let severity = if id.is_critical {
+            "critical"
+        } else {
+            "warning"
+        };
+        *counts.entry((id.name, severity)).or_default() += 1;
+    }
+    scrape.family(
+        "quorate_alarms",
+        "Active alarms of the cluster, by alarm and severity, as the leader has recorded them.",
+        counts.iter().map(|((name, severity), count)| {
+            let labels = [("alarm", name.as_str()), ("severity", *severity)];
+            (labels, ConstGauge::new(*count))
+        }),
+    );
 }
 
 /// The alarms that a core derives from one sample.

@@ -36,7 +36,7 @@ use utoipa_axum::routes;
 use super::report::quota_usage;
 use super::scrape::{self, NO_LABELS, Scrape};
 use super::tenants::{self, Audience, Scraper};
-use super::{backups, connectors, expiry, local_alarms, objects, placement};
+use super::{alarm_history, backups, connectors, expiry, local_alarms, objects, placement};
 use crate::admin::access::blocking;
 use crate::admin::local_node::{LocalNode, Router};
 use crate::admin::scope::Scope;
@@ -71,6 +71,7 @@ impl Exporter {
         if !matches!(audience.scraper, Scraper::Confined(_)) {
             node_metrics(scrape, node);
             expiry::metrics(scrape, node);
+            alarm_history::metrics(scrape, node);
             backups::metrics(scrape, node);
             placement::metrics(scrape, node);
             if let Some(skew_ms) = local_alarms::clock_skew_ms(&node.cluster) {
