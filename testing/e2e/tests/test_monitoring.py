@@ -177,7 +177,9 @@ def check_healthy(prometheus, nodes):
     core.cli("queue", "delete", "filling", "--yes")
     expect_eventually(
         "the alarm of the drained node makes QuorateAlarm pending",
-        lambda: prometheus.without_data(['ALERTS{alertname="QuorateAlarm", alarm="node_draining"}']),
+        lambda: prometheus.without_data(
+            ['ALERTS{alertname="QuorateAlarm", alarm="node_draining"}']
+        ),
     )
     core.cli("node", "undrain", "--node", drained.full_name)
     expect_eventually(
