@@ -1,18 +1,17 @@
-"""A cluster that the previous release formed with one shard is upgraded and grown, under load.
-
-Fails if an acknowledged message is lost, or if the new shards do not use the new cores.
-"""
+"""Upgrades clusters that the previous release has formed."""
 
 import pytest
 
 from quorate_e2e.cluster import local_cluster, log, wait_until
 from quorate_e2e.fleet import Fleet
+from quorate_e2e.mqtt import connect, create_session, resume
 
 TRAFFIC_SECONDS = 40
 
 
 @pytest.mark.usefixtures("bench")
 def test_upgraded_cluster_grows_to_six_cores(binary, old_binary):
+    """Fails if an acknowledged message is lost, or if the new shards do not use the new cores."""
     with local_cluster(binary, cores=6) as cluster:
         founders, added = cluster.cores[:3], cluster.cores[3:]
         # A cluster forms only once all its seeds respond.
@@ -46,3 +45,28 @@ def test_upgraded_cluster_grows_to_six_cores(binary, old_binary):
         assert fleet.process.poll() is None, "the load ended before the cluster had grown"
         fleet.finish()
         log(core.cli("cluster", "topology"))
+
+
+def test_client_id_with_a_tenants_prefix_stops_no_node_of_the_previous_release(binary, old_binary):
+    """The previous release accepts such an ID, so upgraded cores must apply its claim too."""
+    with local_cluster(binary, cores=1, replicants=1) as cluster:
+        [core], [replicant] = cluster.cores, cluster.replicants
+        core.binary = replicant.binary = old_binary
+        cluster.start()
+        core.stop()
+        core.binary = binary
+        cluster.start([core])
+        wait_until("the replicant is ready", replicant.is_ready)
+
+        create_session(replicant, "$\x1f/000001/a", "t")
+        create_session(replicant, "bystander", "t")
+
+        replicant.stop()
+        replicant.binary = binary
+        cluster.start([replicant])
+        core.cli("cluster", "upgrade", "finalize", "--yes")
+        core.cli("tenant", "create", "acme")
+        with connect(replicant, "publisher") as publisher:
+            publisher.publish("t", b"kept")
+        with resume(replicant, "bystander") as bystander:
+            assert bystander.receive() == b"kept"
