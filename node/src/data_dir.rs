@@ -123,15 +123,22 @@ impl DataDir {
         }
     }
 
-    /// Changes the owner of the directory, and of what a restore has written there. It may be a
-    /// directory such as `/var/lib`, whose other contents belong to other programs.
-    pub(crate) fn set_owner(&self, (user, group): (u32, u32)) -> io::Result<()> {
+    /// Changes the owner of the directory, and of what a restore has created in and above it. It may
+    /// be a directory such as `/var/lib`, whose other contents belong to other programs.
+    pub(crate) fn set_owner(
+        &self,
+        (user, group): (u32, u32),
+        new_parents: &[PathBuf],
+    ) -> io::Result<()> {
         let nodes = store_owners(&self.path)?.into_iter();
         let stores = nodes.map(|node| self.store_path(node));
         for path in stores.chain([self.identity_file(), self.path.join(LOCK_FILE)]) {
             change_owner(&path, (user, group))?;
         }
-        lchown(&self.path, Some(user), Some(group))
+        for path in std::iter::once(&self.path).chain(new_parents) {
+            lchown(path, Some(user), Some(group))?;
+        }
+        Ok(())
     }
 
     /// Exchanges two stores, each with its message log, in one atomic step.
@@ -443,6 +450,14 @@ pub(crate) fn inherited_owner(path: &Path) -> Option<(u32, u32)> {
     Some((metadata.uid(), metadata.gid()))
 }
 
+/// The directories above `path` that do not exist, the deepest first.
+pub(crate) fn missing_parents(path: &Path) -> Vec<PathBuf> {
+    let is_missing =
+        |dir: &&Path| !dir.as_os_str().is_empty() && dir.try_exists().is_ok_and(|exists| !exists);
+    let parents = path.ancestors().skip(1);
+    parents.take_while(is_missing).map(Path::to_owned).collect()
+}
+
 /// Changes the owner of `path` and of all that is below it, without following links. A directory is
 /// changed after its contents, so that the new owner cannot interfere.
 fn change_owner(path: &Path, (user, group): (u32, u32)) -> io::Result<()> {
@@ -636,7 +651,9 @@ mod tests {
             return;
         }
         let temp_dir = tempfile::tempdir().unwrap();
-        let dir = DataDir::open(temp_dir.path()).unwrap();
+        let path = temp_dir.path().join("new/data");
+        let new_parents = missing_parents(&path);
+        let dir = DataDir::open(&path).unwrap();
         dir.save_identity(&identity(1).encode()).unwrap();
         let messages = dir.message_log_path(NodeId::new(1));
         let foreign = dir.path().join("postgresql");
@@ -644,12 +661,14 @@ mod tests {
             fs::create_dir_all(path).unwrap();
         }
 
-        dir.set_owner((1_000, 1_000)).unwrap();
+        dir.set_owner((1_000, 1_000), &new_parents).unwrap();
         let owner = |path: &Path| path.metadata().unwrap().uid();
         assert_eq!(owner(dir.path()), 1_000);
         assert_eq!(owner(&dir.identity_file()), 1_000);
         assert_eq!(owner(&dir.path().join(LOCK_FILE)), 1_000);
         assert_eq!(owner(&messages), 1_000);
+        assert_eq!(owner(&temp_dir.path().join("new")), 1_000);
+        assert_eq!(owner(temp_dir.path()), 0);
         assert_eq!(owner(&foreign), 0);
     }
 

@@ -16,7 +16,7 @@ use super::info::{BackupInfo, warn_of};
 use crate::admin::{problems, summary};
 use crate::cli::progress::{Meter, size};
 use crate::cli::prompt::ask;
-use crate::data_dir::{DataDir, inherited_owner, set_private_umask};
+use crate::data_dir::{DataDir, inherited_owner, missing_parents, set_private_umask};
 use crate::platform::OsPlatform;
 use crate::terminal::{Failure, Output};
 
@@ -80,6 +80,7 @@ pub(super) fn restore(
     set_private_umask();
     // Root restores on behalf of the user that runs the node.
     let owner = inherited_owner(dir).filter(|_| rustix::process::geteuid().is_root());
+    let new_parents = missing_parents(dir);
     let data_dir = DataDir::open(dir).map_err(|error| problems::from_data_dir_error(&error))?;
     // A restore opens no socket.
     let platform = OsPlatform::new(data_dir, SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
@@ -102,7 +103,9 @@ pub(super) fn restore(
         .with_hint("pass a new directory with --dir, on a disk with enough space"),
         error => to_problem(path, &error),
     })?;
-    let changed = owner.map_or(Ok(()), |owner| platform.dir().set_owner(owner));
+    let changed = owner.map_or(Ok(()), |owner| {
+        platform.dir().set_owner(owner, &new_parents)
+    });
     changed.map_err(|error| {
         Problem::new(
             Code::Configuration,
