@@ -83,7 +83,11 @@ fn qos_2_is_delivered_once_after_a_write_with_an_unknown_outcome() {
 #[ignore = "slow: run by .ci/full slow-tests"]
 fn connect_overtakes_floods_of_subscriptions() {
     const FILTERS: usize = 10_000;
-    let broker = single_reactor();
+    let broker = TestBroker::with_config(|config| {
+        config.broker.threads = NonZeroU16::new(1);
+        // A slow machine must not make the subscriptions time out.
+        config.timing.failover_timeout = Duration::from_mins(10);
+    });
     let control_plane = &broker.control_plane;
     let mut flooders = [0, 1, 2, 3].map(|id| broker.client(Version::V5, &format!("flooder {id}")));
     control_plane.pause_commits();
