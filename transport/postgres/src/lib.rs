@@ -8,6 +8,9 @@
 //! The pool never waits for a free connection. Its caller keeps to [`Pool::limit`], and puts a
 //! deadline on each request.
 
+#[cfg(test)]
+mod tests;
+
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;

@@ -554,4 +554,28 @@ mod tests {
         spec.options.set(UPSERT_KEY.name, "clientid");
         assert!(insert(&spec).unwrap_err().contains("`upsert_key`"));
     }
+
+    #[test]
+    fn description_that_repeats_a_column_is_refused() {
+        let column = |name: &str| (name.to_owned(), name.to_owned(), String::from("text"));
+        let description = Description {
+            table: String::from("t"),
+            exists: true,
+            has_row_security: false,
+            has_plpgsql: true,
+            observes_order: false,
+            columns: ["id", "payload", "payload"].map(column).to_vec(),
+            mandatory_columns: Vec::new(),
+            unique_keys: Vec::new(),
+        };
+        let spec = ConnectorSpec {
+            url: String::from("postgres://host/db"),
+            ..ConnectorSpec::default()
+        };
+        let topics = [TopicFilter::new("a").unwrap()];
+        let settings = Settings::new(&spec, &Options::default(), &topics, Context::offline());
+        let settings = settings.unwrap();
+        let plan = TableSpec::new(&settings).unwrap().plan(&description);
+        assert!(plan.is_err_and(|reason| reason.contains("no table can have")));
+    }
 }
