@@ -2,12 +2,19 @@
 //!
 //! Each request is one [transaction](Connection::transaction) with its own timeouts, and leaves
 //! nothing in the session, so a pooler such as PgBouncer may share that. Callers must keep it so:
-//! `tokio_postgres` prepares named statements in its methods without `_typed`, and also for a
-//! result column whose type is not built in.
+//! `tokio_postgres` prepares named statements in its methods without `_typed`.
+//!
+//! The server is not trusted. A result must have few columns, all of built-in types, and a caller
+//! must [announce](Connection::expect_rows) a large one.
 //!
 //! The pool never waits for a free connection. Its caller keeps to [`Pool::limit`], and puts a
 //! deadline on each request.
+//!
+//! - `guard`: checks and bounds the server's messages.
+//! - `handshake`: negotiates TLS, and installs the guard.
 
+mod guard;
+mod handshake;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +31,9 @@ use tokio_postgres::error::DbError;
 use tokio_postgres::{Client, Config, Error};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_util::task::AbortOnDropHandle;
+
+use self::guard::Allowance;
+use self::handshake::{Connector, delegate_negotiation};
 
 /// The next request closes a connection that has been unused for this long.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(60);
@@ -68,6 +78,7 @@ pub struct Pool<Permit = ()> {
     /// Has no hosts. A [`Route`] adds those.
     config: Config,
     servers: Vec<(String, u16)>,
+    ssl_mode: config::SslMode,
     tls: MakeRustlsConnect,
     max_size: usize,
     /// Starts a transaction. Each connection, also while it is being opened, holds one reference.
@@ -85,6 +96,7 @@ pub struct Route(Box<Config>);
 pub struct Connection<Permit = ()> {
     pub client: Client,
     begin: Arc<str>,
+    allowance: Allowance,
     _driver: AbortOnDropHandle<Result<(), Error>>,
     _permit: Permit,
 }
@@ -97,8 +109,8 @@ impl<Permit> Pool<Permit> {
         config
             .user(options.user)
             .dbname(options.database)
-            .ssl_mode(ssl_mode)
             .application_name("quorate");
+        delegate_negotiation(&mut config);
         if options.access == Access::ReadWrite {
             config.target_session_attrs(TargetSessionAttrs::ReadWrite);
         }
@@ -114,6 +126,7 @@ impl<Permit> Pool<Permit> {
         Ok(Self {
             config,
             servers,
+            ssl_mode,
             tls: MakeRustlsConnect::new(tls.client_config()?),
             max_size: options.max_size,
             begin: options.begin_statement().into(),
@@ -186,17 +199,25 @@ impl<Permit> Pool<Permit> {
 
     pub async fn open(&self, route: Route, permit: Permit) -> Result<Connection<Permit>, Error> {
         let begin = Arc::clone(&self.begin);
-        let connecting = Box::pin(route.0.connect(self.tls.clone()));
+        let allowance = Allowance::default();
+        let connector = Connector {
+            ssl_mode: self.ssl_mode,
+            tls: self.tls.clone(),
+            allowance: allowance.clone(),
+        };
+        let connecting = Box::pin(route.0.connect(connector));
         let (client, driver) = connecting.await?;
         Ok(Connection {
             client,
             begin,
+            allowance,
             _driver: AbortOnDropHandle::new(tokio::spawn(driver)),
             _permit: permit,
         })
     }
 
     pub fn put_back(&self, connection: Connection<Permit>) {
+        connection.allowance.set(0, 0);
         self.idle.lock().push((Instant::now(), connection));
     }
 
@@ -206,6 +227,12 @@ impl<Permit> Pool<Permit> {
 }
 
 impl<Permit> Connection<Permit> {
+    /// Until the connection is put back, each response may have this many rows, of `bytes` in all,
+    /// beyond the usual limit.
+    pub fn expect_rows(&self, rows: usize, bytes: usize) {
+        self.allowance.set(rows, bytes);
+    }
+
     /// Takes one round trip. `statements` must send all its requests when it is first polled.
     pub async fn transaction<T>(
         &self,

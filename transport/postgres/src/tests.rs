@@ -138,3 +138,18 @@ async fn server_without_tls_is_refused_if_that_is_required() {
     let cause = error.into_source().unwrap();
     assert_eq!(cause.to_string(), "server does not support TLS");
 }
+
+#[tokio::test]
+async fn expected_rows_are_allowed_in_each_response_until_the_connection_is_put_back() {
+    let response = rows(4_096, &"a".repeat(1_000));
+    let pool = pool(SslMode::Prefer, vec![response; 3]).await;
+    let connection = pool.open(pool.unlimited_route(), ()).await.unwrap();
+    connection.expect_rows(4_096, 4_096 * 1_000);
+    for _ in 0..2 {
+        assert_eq!(query(&connection).await.unwrap().len(), 4_096);
+    }
+    pool.put_back(connection);
+    let connection = pool.take_idle().unwrap();
+    let error = query(&connection).await.unwrap_err();
+    assert_eq!(error.code().unwrap().code(), "08P01");
+}

@@ -33,8 +33,8 @@ use tokio_postgres::types::{ToSql, Type};
 use self::errors::{blame_server, blames_statement, classify, may_blame_row, rejection};
 use self::locks::{KeyLocks, Keys};
 use self::plan::{
-    Conflict, DESCRIBE, Description, LIST_REJECTED, Plan, TABLE, TableSpec, UPSERT_KEY,
-    UPSERT_VERSION,
+    Conflict, DESCRIBE, Description, LIST_REJECTED, MAX_REJECTION_BYTES, Plan, TABLE, TableSpec,
+    UPSERT_KEY, UPSERT_VERSION,
 };
 use self::pool::{CONCURRENCY, Connection, Pool, SSL_MODE};
 use self::presence::ClientTable;
@@ -265,6 +265,7 @@ impl Table<'_> {
                 Err(error) => return Err(self.diagnose(connection, plan, error).await),
             }
         }
+        connection.expect_rows(rows.len(), rows.len() * MAX_REJECTION_BYTES);
         let isolating = Box::pin(isolate(connection, plan, &parameters));
         let mut error = match self.transaction(connection, isolating).await {
             Ok(rejections) => return Ok(rejections),

@@ -1,6 +1,8 @@
 //! Derives the statements of one edition from its settings and the server's description of its
 //! table. They contain only names that the server has quoted itself.
 
+use std::collections::BTreeSet;
+
 use quorate_model::session::event::{CONNECTED_PATTERN, DISCONNECTED_PATTERN};
 use quorate_rules::{Rule, TENANT_FIELD};
 use serde::Deserialize;
@@ -136,6 +138,13 @@ SELECT json_build_object(
 pub(super) const LIST_REJECTED: &str = "SELECT (item->>0)::bigint, item->>1, item->>2 \
     FROM unnest(current_setting('quorate.rejected')::json[]) item";
 
+/// The server cuts the message of a rejected row to this length.
+const MAX_REASON_CHARS: usize = 500;
+/// Of a row of [`LIST_REJECTED`].
+pub(super) const MAX_REJECTION_BYTES: usize = 4 * MAX_REASON_CHARS + 32;
+/// PostgreSQL's own limit.
+const MAX_COLUMNS: usize = 1_600;
+
 /// A chunk that fails is split this many ways, and then into single rows.
 const FAN_OUT: usize = 6;
 const CHUNK_ROWS: usize = FAN_OUT * FAN_OUT;
@@ -206,6 +215,15 @@ pub(super) enum Conflict {
     },
 }
 
+impl Description {
+    /// By repeating a column, a hostile server could have each payload copied thousands of times.
+    fn is_possible(&self) -> bool {
+        let mut names = BTreeSet::new();
+        self.columns.len().max(self.mandatory_columns.len()) <= MAX_COLUMNS
+            && self.columns.iter().all(|(name, _, _)| names.insert(name))
+    }
+}
+
 impl Layout {
     fn key(&self, settings: &Settings) -> Option<String> {
         let key = self.upsert_key?;
@@ -265,6 +283,11 @@ impl<'a> TableSpec<'a> {
             return Err(format!(
                 "there is no table {table}; create one with the rule's columns, and name it in \
                  `table`"
+            ));
+        }
+        if !description.is_possible() {
+            return Err(format!(
+                "the server describes {table} with columns that no table can have"
             ));
         }
         let columns = self.map_columns(description);
@@ -486,7 +509,8 @@ fn isolate_statement(insert_slice: &str, has_row_security: bool) -> String {
                             CONTINUE;
                         END IF;
                         quorate_rejected := quorate_rejected || json_build_array(
-                            quorate_chunk.base + quorate_done, SQLSTATE, left(SQLERRM, 500));
+                            quorate_chunk.base + quorate_done, SQLSTATE,
+                            left(SQLERRM, {MAX_REASON_CHARS}));
                     END;
                     quorate_done := quorate_done + quorate_step;
                     quorate_step := CASE

@@ -66,13 +66,16 @@ impl<'a> ClientTable<'a> {
         })
     }
 
+    /// The client IDs in a page fit the connection's usual limit, so only its rows are announced.
     async fn query(
         &self,
         sql: &str,
         parameters: &[Parameter<'_>],
+        max_rows: usize,
     ) -> Result<Vec<PresenceRow>, Unavailable> {
         let connection = self.pool.take().await;
         let connection = connection.map_err(|error| Unavailable::new(error.reason))?;
+        connection.expect_rows(max_rows, 0);
         let statement = connection.client.query_typed(sql, parameters);
         let mut rows = Vec::new();
         for row in connection.transaction(statement).await? {
@@ -96,16 +99,16 @@ fn name_if<'a>(column: &'a Column, input: &str, types: &[&str]) -> Option<&'a st
 impl PresenceTable for ClientTable<'_> {
     fn scan<'a>(&'a self, after: &'a str, limit: usize) -> Attempt<'a, Vec<PresenceRow>> {
         Box::pin(async move {
-            let limit = limit as i64;
-            self.query(&self.scan, &[(&after, Type::TEXT), (&limit, Type::INT8)])
-                .await
+            let count = limit as i64;
+            let parameters: [Parameter<'_>; 2] = [(&after, Type::TEXT), (&count, Type::INT8)];
+            self.query(&self.scan, &parameters, limit).await
         })
     }
 
     fn find<'a>(&'a self, clients: &'a [&'a str]) -> Attempt<'a, Vec<PresenceRow>> {
         Box::pin(async move {
             let found = self
-                .query(&self.find, &[(&clients, Type::TEXT_ARRAY)])
+                .query(&self.find, &[(&clients, Type::TEXT_ARRAY)], clients.len())
                 .await;
             if found.is_ok() || clients.iter().all(|id| id.is_ascii()) {
                 return found;
@@ -113,7 +116,8 @@ impl PresenceTable for ClientTable<'_> {
             // One ID that the database's encoding lacks fails the query. Every encoding has ASCII.
             let mut ascii = clients.to_vec();
             ascii.retain(|id| id.is_ascii());
-            self.query(&self.find, &[(&ascii, Type::TEXT_ARRAY)]).await
+            self.query(&self.find, &[(&ascii, Type::TEXT_ARRAY)], ascii.len())
+                .await
         })
     }
 
@@ -127,7 +131,7 @@ impl PresenceTable for ClientTable<'_> {
                 (&seen, Type::INT8_ARRAY),
                 (&corrected, Type::INT8_ARRAY),
             ];
-            self.query(&self.mark_disconnected, &parameters).await?;
+            self.query(&self.mark_disconnected, &parameters, 0).await?;
             Ok(())
         })
     }

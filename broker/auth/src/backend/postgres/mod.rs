@@ -224,6 +224,7 @@ impl Database {
     }
 
     async fn fetch_on(&self, connection: Connection, lookup: &Lookup) -> Result<Rows, Error> {
+        connection.expect_rows(ACL.max_rows, ACL.max_bytes());
         let client = &connection.client;
         let user = self.user_query.run(client, &lookup.user);
         let acl = async {

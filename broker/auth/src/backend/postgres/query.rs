@@ -1,7 +1,7 @@
 //! Turns an operator's query into a statement with bound parameters and a bounded result.
 //!
 //! The query becomes a subquery, whose columns the server converts to text. So they can have any
-//! type, including an enum, which the client library would look up with a prepared statement.
+//! type, including an enum, although the pool accepts only results of built-in types.
 
 use std::error::Error as StdError;
 
@@ -167,6 +167,12 @@ fn add_name_to_plain_query(subquery: &str) -> Option<String> {
 }
 
 impl Shape {
+    /// Of all values in a result. A character takes up to four bytes.
+    pub(super) const fn max_bytes(&self) -> usize {
+        let columns = self.required.len() + self.optional.len() + self.as_json.len();
+        self.max_rows * columns * VALUE_LIMIT * 4
+    }
+
     fn statement(&self, subquery: &str, last_column: Option<String>) -> String {
         let required = self.required.iter();
         let required = required.map(|name| format!("query_result.{name}::text"));
