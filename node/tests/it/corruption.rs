@@ -204,7 +204,12 @@ fn core_without_identity_refuses_init_while_it_has_a_store() {
         format!("cluster.static.seeds={seed}"),
     ]);
     core.start();
-    wait_until("the node responds", || core.status());
+    let detail = wait_until("the node says why it waits", || {
+        let detail = core.status()?.this_node.detail.unwrap_or_default();
+        ensure(detail.contains("the only copy"), &detail)?;
+        Ok(detail)
+    });
+    assert!(!detail.contains("node init"), "{detail}");
 
     let output = core.cli("node init");
     let error = ["the identity file is damaged or missing"];
