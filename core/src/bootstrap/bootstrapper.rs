@@ -214,7 +214,10 @@ impl Bootstrapper {
         }
         self.last_duplicate_check = None;
         let Some(addresses) = self.discovery.addresses().borrow().clone() else {
-            self.publish_status(BootstrapStatus::default());
+            self.publish_status(BootstrapStatus {
+                waiting_for: self.describe_earlier_data(),
+                ..BootstrapStatus::default()
+            });
             return IDLE_INTERVAL;
         };
         let probes = self.probe_all(addresses, None).await;
@@ -224,7 +227,7 @@ impl Bootstrapper {
             return IDLE_INTERVAL;
         }
         let waiting_for = match &action {
-            BootstrapAction::Wait(reason) => Some(describe_wait_reason(reason, &probes)),
+            BootstrapAction::Wait(reason) => Some(self.describe_wait_reason(reason, &probes)),
             // Report why the previous join failed, if there was one.
             BootstrapAction::Join(_) => self.joiner.last_error(),
             // Keep the previous reason: a claim that was refused may be refused again.
@@ -588,21 +591,38 @@ impl Bootstrapper {
             is_changed
         });
     }
-}
 
-/// Formats `reason`. If cores are missing, appends the first refused probe as a possible cause.
-fn describe_wait_reason(reason: &WaitReason, probes: &[ProbeOutcome]) -> String {
-    let lacks_cores = matches!(
-        reason,
-        WaitReason::TooFewCores { .. } | WaitReason::NoCluster
-    );
-    let mut refusals = probes.iter().filter_map(|(address, result)| match result {
-        Err(error @ ProbeError::Refused(_)) => Some((address, error)),
-        _ => None,
-    });
-    match refusals.next() {
-        Some((address, error)) if lacks_cores => format!("{reason}; {address}: {error}"),
-        _ => reason.to_string(),
+    /// Formats `reason`. If cores are missing, appends the first refused probe as a possible cause.
+    fn describe_wait_reason(&self, reason: &WaitReason, probes: &[ProbeOutcome]) -> String {
+        let earlier_data = match reason {
+            WaitReason::NoCluster => self.describe_earlier_data(),
+            _ => None,
+        };
+        let text = earlier_data.unwrap_or_else(|| reason.to_string());
+        let lacks_cores = matches!(
+            reason,
+            WaitReason::TooFewCores { .. } | WaitReason::NoCluster
+        );
+        let mut refusals = probes.iter().filter_map(|(address, result)| match result {
+            Err(error @ ProbeError::Refused(_)) => Some((address, error)),
+            _ => None,
+        });
+        match refusals.next() {
+            Some((address, error)) if lacks_cores => format!("{text}; {address}: {error}"),
+            _ => text,
+        }
+    }
+
+    /// The advice for a core that may not form a cluster, because that would replace its store.
+    fn describe_earlier_data(&self) -> Option<String> {
+        let damage = self.identity.get().damage?;
+        if !self.context.platform.has_earlier_data() {
+            return None;
+        }
+        Some(format!(
+            "{damage}, and this core has not found its cluster yet; its data directory may be the \
+             only copy: start the other cores, or see docs/guides/replace-a-core.md"
+        ))
     }
 }
 
