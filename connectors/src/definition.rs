@@ -350,10 +350,25 @@ mod tests {
     }
 
     #[test]
+    fn unambiguous_at_sign_is_accepted() {
+        for (url, shown) in [
+            ("https://a/users/@me", "https://a/users/@me"),
+            ("https://u:p@a/users/%40me", "https://a/users/%40me"),
+            ("https://u:p@a/hook?to=b@c", "https://a/hook"),
+            ("postgres://u:p@ss@a/db", "postgres://a/db"),
+        ] {
+            assert_eq!(draft(url).unwrap().connector().unwrap().url, shown);
+        }
+    }
+
+    #[test]
     fn mistakes_are_named_without_quoting_the_password() {
         for (url, expected) in [
             ("postgres://u:hunter2/x@a/db", "percent-encoded"),
             ("postgres://u:12/hunter2@a/db", "%2F"),
+            ("postgres://u:a@b/hunter2@db/x", "%2F"),
+            ("postgres://u:a@b/c?hunter2@db/x", "%2F"),
+            ("https://u:a@hunter2/c@host", "%2F"),
             ("amqp://u:hunter2@a", "one of http://"),
             ("mqtt://u:hunter2@a?table=t", "no option `table`"),
             ("kafka://u:hunter2@a", "Kafka topic"),
