@@ -28,11 +28,9 @@ pub fn set_url(
     text: &str,
 ) -> Result<(), InvalidSetting> {
     let url = Url::parse(text).map_err(InvalidSetting::new)?;
-    // A password such as `12/ab` would pass for a port and a path.
-    let has_port = url.hosts.iter().any(|host| host.port().is_some());
-    if has_port && url.path.contains('@') {
+    if url.may_have_split_password() {
         return Err(InvalidSetting::new(
-            "write a `/` in a password as %2F, and an `@` in a path as %40",
+            "write a `/` or `?` in a password as %2F or %3F, and an `@` after the host as %40",
         ));
     }
     draft.url = url.to_string();

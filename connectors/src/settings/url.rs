@@ -41,6 +41,19 @@ impl Url {
         })
     }
 
+    /// Whether a later `@` could be the real end of the credentials. The password `12/ab` would
+    /// pass for a port and a path, and `a@b/c` for a shorter password, a host and a path. An `@` in
+    /// a parameter's value does not count, because it is usual there.
+    pub(crate) fn may_have_split_password(&self) -> bool {
+        if self.password.is_none() {
+            let has_port = self.hosts.iter().any(|host| host.port().is_some());
+            return has_port && self.path.contains('@');
+        }
+        let pairs = self.query.as_deref().unwrap_or_default().split('&');
+        let mut names = pairs.map(|pair| split_optional(pair, '=').0);
+        self.path.contains('@') || names.any(|name| name.contains('@'))
+    }
+
     /// The decoded path without its leading `/`, such as a database's name.
     pub(crate) fn resource(&self) -> String {
         decode(self.path.trim_start_matches('/'))
