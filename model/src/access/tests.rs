@@ -1,6 +1,6 @@
 //! Tests of rule evaluation.
 
-use crate::ids::TenantId;
+use crate::ids::{Revision, TenantId};
 use proptest::prelude::*;
 use proptest::sample::select;
 
@@ -371,10 +371,12 @@ fn shared_subscription_needs_all_of_its_topics() {
     }
 }
 
+fn literal(permission: Permission, text: &str) -> Rule {
+    Rule::new(permission, Action::All, RuleTopic::literal(text).unwrap())
+}
+
 #[test]
 fn literal_rule_concerns_only_that_filter() {
-    let literal =
-        |permission, text| Rule::new(permission, Action::All, RuleTopic::literal(text).unwrap());
     let policy = policy_of([literal(Permission::Deny, "#"), allow_any()]);
     assert_eq!(subscribe(&policy, anonymous(), "#"), Coverage::None);
     assert_eq!(
@@ -392,6 +394,62 @@ fn literal_rule_concerns_only_that_filter() {
     let policy = policy_of([literal(Permission::Allow, "a/${clientid}")]);
     assert!(may_publish(&policy, anonymous(), "a/${clientid}"));
     assert!(!may_publish(&policy, anonymous(), "a/c"));
+}
+
+#[test]
+fn literal_grant_of_a_denied_filter_gives_no_messages() {
+    let denial = literal(Permission::Deny, "a/#");
+    let grant = literal(Permission::Allow, "a/#");
+    let policy = policy_of([denial.clone(), grant.clone(), allow("a/public")]);
+    assert_eq!(subscribe(&policy, anonymous(), "a/+"), Coverage::Some);
+    assert!(may_receive(&policy, anonymous(), "a/public"));
+    assert!(!may_receive(&policy, anonymous(), "a/secret"));
+    let permissions = policy.permissions(anonymous());
+    let ruling = permissions.ruling(anonymous(), "a/public", QoS::AtMostOnce);
+    assert_eq!(ruling.filter.as_deref(), Some("a/public"));
+
+    let principal = with_token(Some(vec![denial.clone()]));
+    let policy = policy_of([grant.clone()]);
+    assert!(!may_receive(
+        &policy,
+        client(Some(&principal), "c"),
+        "a/secret"
+    ));
+
+    let for_another_qos = Rule {
+        qos: [QoS::ExactlyOnce].into_iter().collect(),
+        ..denial.clone()
+    };
+    for rules in [
+        [grant.clone(), denial.clone()],
+        [literal(Permission::Deny, "#"), grant.clone()],
+        [for_another_qos, grant.clone()],
+        [for_group("g", "ann", denial), grant],
+    ] {
+        assert!(may_receive(&policy_of(rules), anonymous(), "a/secret"));
+    }
+}
+
+#[test]
+fn literal_denial_revokes_only_what_a_literal_grant_gave() {
+    let before = Revision::new(1);
+    let qos = QoS::AtLeastOnce;
+    for (granted, is_revoked) in [("a/#", true), ("b/#", false)] {
+        let denial = literal(Permission::Deny, "a/#");
+        let mut policy = policy_of([denial.clone(), literal(Permission::Allow, granted)]);
+        policy
+            .revocations
+            .record(TenantId::DEFAULT, Revision::new(2), denial);
+        assert_eq!(
+            policy.is_revoked_after(before, anonymous(), "a/b", qos),
+            is_revoked
+        );
+        assert_eq!(
+            policy.is_still_revoked(before, anonymous(), &filter("a/+"), qos),
+            is_revoked
+        );
+        assert!(!policy.is_revoked_after(before, anonymous(), "c", qos));
+    }
 }
 
 fn for_group(group: &str, user: &str, mut rule: Rule) -> Rule {
