@@ -14,14 +14,16 @@
 //! without a group can therefore keep a client out of a protected group, but cannot let it in.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::iter;
 use std::net::IpAddr;
+use std::ptr;
 use std::sync::Arc;
 
 use super::policy::{Policy, ProtectedGroups, RuleList, Scope};
 use super::principal::{Method, Principal, WillAuthor};
 use super::rule::{Action, NameMatcher, Permission, QosSet, Rule, RuleId, StoredRule};
-use super::topic::{Placeholders, Relation, RuleTopic};
+use super::topic::{Placeholders, Relation, RuleTopic, TopicTemplate};
 use super::user::UserName;
 use crate::digest::RowHasher;
 use crate::ids::{Revision, TenantId};
@@ -243,10 +245,47 @@ impl Policy {
         topic: &str,
         qos: QoS,
     ) -> bool {
-        let request = Request::Receive { qos };
-        let mut later = self.revocations.later_than(client.tenant(), revision);
-        let topic = plain(topic);
-        later.any(|rule| relation(rule, client, request, topic) == Relation::Covers)
+        let mut later = self.revocations_after(revision, client, plain(topic), qos);
+        later.any(|(_, found)| found == Relation::Covers)
+    }
+
+    /// The revocations after `revision`, and how each relates to the right to receive `topics`.
+    fn revocations_after<'a>(
+        &'a self,
+        revision: Revision,
+        client: Client<'a>,
+        topics: &'a str,
+        qos: QoS,
+    ) -> impl Iterator<Item = (&'a Rule, Relation)> {
+        let mut granted: Option<BTreeSet<&str>> = None;
+        let later = self.revocations.later_than(client.tenant(), revision);
+        later.map(move |rule| {
+            // A literal denial takes topics away only by cancelling a grant of the same filter.
+            if let Some(template) = literal_filter(rule, Permission::Deny, client, qos) {
+                let granted = granted.get_or_insert_with(|| self.literal_grants(client, qos));
+                if granted.contains(template.as_str()) {
+                    return (
+                        rule,
+                        template.relation(topics, client.placeholders(), false),
+                    );
+                }
+            }
+            (
+                rule,
+                relation(rule, client, Request::Receive { qos }, topics),
+            )
+        })
+    }
+
+    /// The filters of the literal rules that allow the client a subscription with this QoS.
+    fn literal_grants<'a>(&'a self, client: Client<'a>, qos: QoS) -> BTreeSet<&'a str> {
+        let lists = self.lists_for(client).into_iter().flatten();
+        let stored = lists
+            .flat_map(|list| list.iter())
+            .map(|stored| &stored.rule);
+        let rules = client.grant_rules().iter().chain(stored);
+        let grants = rules.filter_map(|rule| literal_filter(rule, Permission::Allow, client, qos));
+        grants.map(TopicTemplate::as_str).collect()
     }
 
     /// Whether a change after `revision` may have taken the client's right to subscribe to
@@ -277,12 +316,11 @@ impl Policy {
         filter: &TopicFilter,
         qos: QoS,
     ) -> bool {
-        let request = Request::Receive { qos };
         let pattern = plain(filter.pattern());
         let permissions = self.permissions(client);
-        let mut later = self.revocations.later_than(client.tenant(), revision);
-        later.any(|rule| {
-            let revoked = match relation(rule, client, request, pattern) {
+        let mut later = self.revocations_after(revision, client, pattern, qos);
+        later.any(|(rule, found)| {
+            let revoked = match found {
                 Relation::Disjoint => return false,
                 Relation::Overlaps => filter_of(rule, client),
                 Relation::Covers => None,
@@ -487,9 +525,9 @@ impl Permissions {
     /// Finds the rule by which [`Self::receive`] decides on a topic.
     pub fn ruling(&self, client: Client<'_>, topic: &str, qos: QoS) -> Ruling {
         let request = Request::Receive { qos };
-        let topic = plain(topic);
+        let mut relate = self.relate_in_order(client, request, plain(topic), GroupRules::Ignored);
         let mut rules = self.delivery_rules(client);
-        let first = rules.find(|rule| relation(rule, client, request, topic) == Relation::Covers);
+        let first = rules.find(|&rule| relate(rule) == Relation::Covers);
         let filter = first.and_then(|rule| filter_of(rule, client));
         let depends_on_qos = self
             .delivery_rules(client)
@@ -575,10 +613,11 @@ impl Permissions {
                 None => Decision::new(Coverage::None, reason),
             }),
         };
+        let mut relate = self.relate_in_order(client, request, topics, groups);
         let grant_rules = client.grant_rules().iter();
         for rule in grant_rules.filter(|rule| groups.selects(rule)) {
             self.add_cost(rule, client, topics);
-            let relation = relation(rule, client, request, topics);
+            let relation = relate(rule);
             if let Some(decision) = apply(rule.permission, relation, Reason::GrantRule) {
                 return decision;
             }
@@ -586,7 +625,7 @@ impl Permissions {
         let stored_rules = self.rules().filter(|stored| groups.selects(&stored.rule));
         for StoredRule { id, rule, .. } in stored_rules {
             self.add_cost(rule, client, topics);
-            let relation = relation(rule, client, request, topics);
+            let relation = relate(rule);
             if let Some(decision) = apply(rule.permission, relation, Reason::Rule(*id)) {
                 return decision;
             }
@@ -598,6 +637,41 @@ impl Permissions {
         };
         apply(default, Relation::Covers, Reason::Default)
             .unwrap_or_else(|| panic!("a rule that covers all topics must decide"))
+    }
+
+    /// Returns [`relation`] for the client's rules, which must be passed in evaluation order. A
+    /// literal grant gives no messages if an earlier rule denies the same filter.
+    #[inline]
+    fn relate_in_order<'a>(
+        &'a self,
+        client: Client<'a>,
+        request: Request,
+        topics: &'a str,
+        groups: GroupRules<'a>,
+    ) -> impl FnMut(&Rule) -> Relation {
+        // Advanced only when a literal grant matches, and over each rule at most once.
+        let stored = self.rules().map(|stored| &stored.rule);
+        let mut unread = client.grant_rules().iter().chain(stored);
+        let mut denied: BTreeSet<&str> = BTreeSet::new();
+        move |rule: &Rule| {
+            let found = relation(rule, client, request, topics);
+            if found != Relation::Disjoint
+                && let RuleTopic::Literal(granted) = &rule.topic
+                && let Request::Receive { qos } = request
+            {
+                for earlier in unread.by_ref().take_while(|other| !ptr::eq(*other, rule)) {
+                    if groups.selects(earlier)
+                        && let Some(filter) = literal_filter(earlier, Permission::Deny, client, qos)
+                    {
+                        denied.insert(filter.as_str());
+                    }
+                }
+                if denied.contains(granted.as_str()) {
+                    return Relation::Disjoint;
+                }
+            }
+            found
+        }
     }
 
     /// Merges the lists into evaluation order.
@@ -646,6 +720,22 @@ fn filter_of(rule: &Rule, client: Client<'_>) -> Option<String> {
     }
 }
 
+/// The filter of a literal rule that gives `permission` to the client's subscription with this QoS.
+fn literal_filter<'a>(
+    rule: &'a Rule,
+    permission: Permission,
+    client: Client<'_>,
+    qos: QoS,
+) -> Option<&'a TopicTemplate> {
+    let RuleTopic::Literal(template) = &rule.topic else {
+        return None;
+    };
+    let request = Request::Subscribe { qos };
+    let applies = rule.permission == permission
+        && relation(rule, client, request, template.as_str()) == Relation::Covers;
+    applies.then_some(template)
+}
+
 #[inline]
 fn concerns(rule: &Rule, client: Client<'_>) -> bool {
     matches_names(rule, client)
@@ -680,7 +770,8 @@ fn relation(rule: &Rule, client: Client<'_>, request: Request, topics: &str) -> 
     match (&rule.topic, request) {
         (RuleTopic::Any, _) => Relation::Covers,
         (RuleTopic::Filter(template), _) => template.relation(topics, values, is_grant),
-        // A delivery is not tied to one filter. The client could have subscribed to this one.
+        // A delivery is not tied to one filter. The client could have subscribed to this one,
+        // unless `relate_in_order` finds that an earlier rule denies it.
         (RuleTopic::Literal(template), Request::Receive { .. }) if is_grant => {
             template.relation(topics, values, is_grant)
         }
