@@ -3,7 +3,7 @@
 //!
 //! The methods that check or make a change block: they read files and bind sockets.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,6 +76,9 @@ pub(crate) struct ConfigCheck {
     /// The problems that it has already. They must not block a change, which may be the cure.
     #[serde(default)]
     pub(crate) problems: Vec<String>,
+    /// For each cluster-wide table, the other entries that its own sources keep in force.
+    #[serde(default)]
+    pub(crate) leftovers: BTreeMap<String, Vec<String>>,
 }
 
 /// What a reload would mean, if it succeeds.
@@ -208,6 +211,7 @@ impl LiveConfig {
             warnings: self.try_out(&state, &new, Code::Usage)?,
             disconnects: disconnects(&state, &new.config),
             problems: self.problems(),
+            leftovers: leftovers(&new, values),
         })
     }
 
@@ -356,6 +360,10 @@ impl LiveConfig {
         for problem in &conflicts {
             tracing::warn!(%problem, "ignoring a cluster-wide configuration value");
         }
+        for (table, entries) in leftovers(&effective, &state.overrides.values) {
+            let entries = entries.join(", ");
+            tracing::warn!(%table, %entries, "a cluster-wide table leaves local entries in force");
+        }
         let changed = changed_entries(&self.get(), &effective);
         for ConfigEntry { key, value, origin } in &changed {
             tracing::info!(%key, %value, %origin, "configuration changed");
@@ -410,6 +418,16 @@ fn blocked_by_own_files(local: &Config, errors: &[StartError]) -> Vec<String> {
         }
     }
     names
+}
+
+/// The tables in `values` to which the node's own sources add entries, and those entries.
+fn leftovers(
+    effective: &LoadedConfig,
+    values: &[(String, String)],
+) -> BTreeMap<String, Vec<String>> {
+    let keys = values.iter().map(|(key, _)| key);
+    let entries = keys.map(|key| (key.clone(), effective.local_entries(key)));
+    entries.filter(|(_, entries)| !entries.is_empty()).collect()
 }
 
 fn has_failed(listener: &str, errors: &[StartError]) -> bool {

@@ -25,14 +25,17 @@ mod unknown;
 
 use std::path::PathBuf;
 
+use toml::Value;
+
 use self::layers::Layers;
 use self::live::Values;
 pub use self::live::{is_sealed, masked, table_entry};
 pub use self::secrets::resolve_secret;
 use self::show::Listing;
-use crate::diagnostics::{ConfigError, Problem, ValueOrigins};
+use crate::diagnostics::{ConfigError, Problem, ValueOrigin, ValueOrigins};
 use crate::sections::Config;
 use crate::sections::auth::AuthMethod;
+use crate::sections::schema::entry_path;
 
 /// Supplied by the caller: this crate never reads the process's environment or arguments itself.
 #[derive(Clone, Debug, Default)]
@@ -129,6 +132,23 @@ impl LoadedConfig {
     /// Whether `key` applies to this node. The keys of other nodes' listeners do not.
     pub fn has_key(&self, key: &str) -> bool {
         self.values.has_key(key)
+    }
+
+    /// The entries of the table `key` that come from the node's own sources, each with its origin.
+    /// A cluster-wide table does not hide them. Empty for any other key.
+    pub fn local_entries(&self, key: &str) -> Vec<String> {
+        let Some(Value::Table(table)) = self.values.layers.value(key) else {
+            return Vec::new();
+        };
+        let mut entries = Vec::new();
+        for name in table.keys() {
+            let path = entry_path(key, name);
+            let origin = self.origins.get(&path);
+            if *origin != ValueOrigin::CLUSTER {
+                entries.push(format!("{path} ({origin})"));
+            }
+        }
+        entries
     }
 
     /// Each key that has a value, and that value in TOML syntax. Secrets are redacted.

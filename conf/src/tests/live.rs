@@ -43,6 +43,24 @@ fn cluster_values_win_and_update_derived_defaults() {
 }
 
 #[test]
+fn entries_that_a_cluster_table_leaves_in_force_are_named_without_values() {
+    let base = loaded(&[
+        "auth.http.url=https://backend",
+        "auth.http.headers.kept=hunter2",
+        "auth.http.headers.replaced=a",
+    ]);
+    let table = r#"{ replaced = "b", added = "c" }"#;
+    let changed = with(&base, &[("auth.http.headers", table)]).unwrap();
+    assert_eq!(
+        changed.local_entries("auth.http.headers"),
+        [r#"auth.http.headers."kept" (--set auth.http.headers.kept)"#]
+    );
+    for key in ["auth.http.headers.kept", "auth.http.url", "auth.jwt.claims"] {
+        assert!(changed.local_entries(key).is_empty(), "{key}");
+    }
+}
+
+#[test]
 fn invalid_cluster_values_are_all_reported() {
     let values = [
         ("mqtt.max_inflight", "0"),

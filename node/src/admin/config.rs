@@ -118,7 +118,7 @@ async fn set_config(
         .chars()
         .take(MAX_AUDITED_CHARS)
         .collect();
-    let sets_limits = request.values.keys().any(|key| is_within(key, "sessions"));
+    let keys = Vec::from_iter(request.values.keys().cloned());
     let edit = |values: &mut BTreeMap<String, String>| {
         // An entry that was set by itself would override that of a new table.
         let is_replaced = |set: &str| request.values.keys().any(|key| covers(key, set));
@@ -137,7 +137,7 @@ async fn set_config(
         }
         Ok(())
     };
-    change(&node, &caller, "config.set", target, sets_limits, edit).await
+    change(&node, &caller, "config.set", target, &keys, edit).await
 }
 
 /// Remove a cluster-wide value, or all those of a section such as `listeners.tcp.NAME`, so that
@@ -162,16 +162,8 @@ async fn unset_config(
         Err(problem
             .with_hint("run `quorate config show --origin` to see where its value comes from"))
     };
-    let sets_limits = is_within(&key, "sessions");
-    change(
-        &node,
-        &caller,
-        "config.unset",
-        key.clone(),
-        sets_limits,
-        edit,
-    )
-    .await
+    let keys = [key.clone()];
+    change(&node, &caller, "config.unset", key.clone(), &keys, edit).await
 }
 
 /// Whether setting or unsetting `path` does away with the cluster-wide value of `key`.
@@ -185,14 +177,14 @@ fn covers(path: &str, key: &str) -> bool {
 /// Has all nodes check the edited values, commits them, and waits until they are in force.
 /// If a node fails in spite of its check, commits the previous values again.
 ///
-/// `sets_limits` says whether the request names a `sessions.*` key. It then confirms those limits,
-/// even if no value changes: an interrupted request may have committed them without doing so.
+/// `keys` are those that the request names. With a `sessions.*` key, it confirms those limits, even
+/// if no value changes: an interrupted request may have committed them without doing so.
 async fn change(
     node: &LocalNode,
     caller: &Caller,
     action: &'static str,
     target: String,
-    sets_limits: bool,
+    keys: &[String],
     edit: impl FnOnce(&mut BTreeMap<String, String>) -> Result<(), Problem>,
 ) -> Result<Json<ConfigApplied>, Problem> {
     // Concurrent changes through this core take turns. Those through others fail the commit.
@@ -206,6 +198,7 @@ async fn change(
     let draft = values.clone();
     let preview = move |config: &LiveConfig| Ok(config.preview(&draft)?.config.sessions);
     let limits = in_background(node, preview).await?;
+    let sets_limits = keys.iter().any(|key| is_within(key, "sessions"));
     // Limits that await a confirmation must not hold up other changes.
     let new_limits = sets_limits.then_some(&limits);
     let checks = match validate(node, caller, &before, &values, new_limits).await {
@@ -227,6 +220,18 @@ async fn change(
     let applied = await_everywhere(node, revision).await;
     let mut warnings =
         BTreeSet::from_iter(checks.values().flat_map(|check| check.warnings.clone()));
+    for member in node.members.select(|_| true) {
+        let Some(check) = checks.get(&member.id) else {
+            continue;
+        };
+        for entries in keys.iter().filter_map(|key| check.leftovers.get(key)) {
+            warnings.insert(format!(
+                "on {}: these entries stay in force until you remove them there: {}",
+                member.name,
+                entries.join(", ")
+            ));
+        }
+    }
     for (member, problems) in applied.received {
         for problem in problems.unwrap_or_default() {
             let check = checks.get(&member.id);
