@@ -87,12 +87,10 @@ test('pages about clients and subscriptions', async (tab) => {
   await tab.visit('Bans');
   await showsAsText(tab, [CLIENT, REASON]);
   await dialogShowsAsText(tab, tab.button('Lift'), [CLIENT]);
-  // A proxy could resolve the `..` in this ID, and so delete something else.
-  await tab.button('Lift').click();
-  await tab.submit(tab.dialog, {}, 'Lift ban');
-  await tab.sees('could reach another object', tab.dialog);
-  await tab.button('Cancel', tab.dialog).click();
-  await cluster.call('DELETE', `bans/${encodeURIComponent(`client:${CLIENT}`)}`);
+  // In a path, a proxy could resolve the `..` in this ID, and so delete something else.
+  const lift = tab.page.waitForRequest((request) => request.method() === 'DELETE');
+  await tab.complete(tab.button('Lift'), 'Lift ban');
+  assert.equal(new URL((await lift).url()).pathname, '/api/v1/bans');
   await cluster.post('bans', { subject: `client:${CLIENT.replace('..', '%2e%2e')}` });
   await tab.complete(tab.button('Lift', tab.rows('Bans', '%2e%2e')), 'Lift ban');
   assert.equal((await cluster.get('bans')).total, 0);

@@ -44,5 +44,13 @@ fn client_calls_reach_their_handlers() {
             (&ban.subject, &ban.reason)
         );
         assert!(bans[0].until.is_some());
+
+        let ban = BanRequest {
+            subject: "client:x/../../acl/1 +&".to_owned(),
+            ..ban
+        };
+        client.ban(&ban).await.unwrap();
+        client.unban(&ban.subject).await.unwrap();
+        assert_eq!(client.list_bans(&page).await.unwrap().total, 1);
     });
 }

@@ -189,7 +189,7 @@ fn kick_and_ban_commands_call_the_api() {
         [
             "POST /client/kick?id=meter%2F7 {}",
             r#"POST /bans {"subject":"user:mallory","reason":"x","ttl_s":7200}"#,
-            "DELETE /bans/user%3Amallory"
+            "DELETE /bans?subject=user%3Amallory"
         ]
     );
     assert_eq!(node.cli("client list --limit 0").code, EXIT_USAGE);

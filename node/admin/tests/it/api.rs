@@ -35,6 +35,17 @@ async fn arguments_round_trip_over_unix_socket_and_tcp() {
 }
 
 #[tokio::test]
+async fn subject_that_a_proxy_could_resolve_is_not_sent_in_a_path_over_tcp() {
+    let mut server = TestServer::start().await;
+    let subject = "client:x/../../acl/1";
+    server.tcp_client().unban(subject).await.unwrap_err();
+    assert!(server.node.calls().is_empty());
+    server.unix_client().unban(subject).await.unwrap();
+    assert_eq!(server.node.calls(), [format!("remove {subject}")]);
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn problems_round_trip_unchanged() {
     let mut server = TestServer::start().await;
     for code in Code::ALL {

@@ -101,6 +101,8 @@ fn handlers(node: Arc<FakeNode>) -> OpenApiRouter {
         .route("/api/v1/node/join", post(join))
         .route("/api/v1/tokens", post(create_token))
         .route("/api/v1/tokens/{id}", delete(remove))
+        // As in release 0.3, which takes the subject only in the path.
+        .route("/api/v1/bans", get(list))
         .route("/api/v1/bans/{id}", delete(remove))
         .route("/api/v1/clients/{id}", delete(remove))
         .route("/api/v1/clients", get(list))
