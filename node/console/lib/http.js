@@ -59,7 +59,7 @@ export function segment(value) {
 
 /**
  * A browser resolves `.` and `..`, even if they are encoded. A proxy may also decode the slashes
- * within a name first, and a device chooses the client ID in the path of its ban.
+ * within a name first. Names that devices choose therefore belong in the query.
  *
  * @param {string} path
  */

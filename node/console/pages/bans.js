@@ -3,7 +3,7 @@ import { badge, mono, relativeTime, untrusted } from '../lib/components.js';
 import { confirmDialog } from '../lib/dialog.js';
 import { addButton, removeButton } from '../lib/form.js';
 import { capitalise } from '../lib/format.js';
-import { segment } from '../lib/http.js';
+import { ApiError, segment } from '../lib/http.js';
 import { api } from '../lib/session.js';
 import { actionsColumn, column, endpoint, list, paged } from '../lib/table.js';
 
@@ -33,7 +33,18 @@ function liftBan({ subject }) {
     title: 'Lift ban',
     text: ['Lift the ban on ', mono(subject), '? Matching clients can connect again.'],
     action: 'Lift ban',
-    submit: () => api.delete(`bans/${segment(subject)}`),
+    submit: () => deleteBan(subject),
     done: 'Ban lifted',
   });
+}
+
+/** @param {string} subject */
+async function deleteBan(subject) {
+  try {
+    await api.delete('bans', { subject });
+  } catch (error) {
+    // A core of release 0.3 takes the subject only in the path.
+    if (!(error instanceof ApiError) || error.status !== 405) throw error;
+    await api.delete(`bans/${segment(subject)}`);
+  }
 }

@@ -72,6 +72,7 @@ EXAMPLES = {
     "revoke_user": {"name": "~retired", "purge": True},
     "rewind_sink": {"name": "~reader", "from": "earliest"},
     "remove_operator": {"name": "~otto"},
+    "unban_by_query": {"subject": "client:~trudy"},
     "update_queue": {"topics": ["~work/#"]},
     "update_rule": {"topic": "~plant/#", "user": "~bob"},
     "update_sink": {"topics": ["~work/#"]},

@@ -195,7 +195,8 @@ class Tenant:
             api.post("/acl", {"permission": "allow", "action": "all", "topic": topic})
         for user in ["thief", self.canary]:
             api.post("/revocations", {"name": prefix + user}, force=True)
-        api.post("/bans", {"subject": f"client:{prefix}mallory", "reason": self.canary})
+        for name in ("mallory", "trudy"):
+            api.post("/bans", {"subject": f"client:{prefix}{name}", "reason": self.canary})
         api.post("/api-keys", {"role": "viewer", "name": self.canary})
         for name in ["olga", "otto", self.canary]:
             account = {"name": prefix + name, "password": OPERATOR_PASSWORD, "role": "admin"}

@@ -1,9 +1,10 @@
 //! The calls of [`AdminClient`]: one method per endpoint.
 
-use hyper::Method;
+use hyper::{Method, StatusCode};
 
 use super::{
-    AdminClient, ClientError, IMPORT_TIMEOUT, Sink, WRITE_TIMEOUT, escape, with_parameters,
+    AdminClient, ClientError, IMPORT_TIMEOUT, JSON, Sink, Target, WRITE_TIMEOUT, escape,
+    with_parameters,
 };
 use crate::api::*;
 
@@ -166,8 +167,18 @@ impl AdminClient {
 
     /// Lifts the ban on `subject`, which is `client:ID`, `user:NAME` or `address:IP`.
     pub async fn unban(&self, subject: &str) -> Result<(), ClientError> {
-        self.delete(&format!("/api/v1/bans/{}", escape(subject)))
-            .await
+        let escaped = escape(subject);
+        let path = format!("/api/v1/bans?subject={escaped}");
+        let exchange = self.exchange(Method::DELETE, &path, JSON, Vec::new(), WRITE_TIMEOUT, None);
+        let response = exchange.await?;
+        // Release 0.3 takes the subject only in the path. A proxy may resolve a `..` there, and so
+        // delete another object.
+        let has_parent_segment = subject.split(['/', '\\']).any(|segment| segment == "..");
+        let is_safe_in_path = !has_parent_segment || matches!(self.target, Target::Unix(_));
+        if response.status == StatusCode::METHOD_NOT_ALLOWED && is_safe_in_path {
+            return self.delete(&format!("/api/v1/bans/{escaped}")).await;
+        }
+        self.decode(&response)
     }
 
     pub async fn upgrade_status(&self) -> Result<UpgradeStatus, ClientError> {

@@ -4,11 +4,12 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{BanInfo, BanPage, BanRequest, Code, Problem, TenantParam};
-use quorate_admin::{JsonBody, PageRequest, PathParam};
+use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::TenantId;
 use quorate_model::state::command::Command;
+use serde::Deserialize;
 use utoipa_axum::routes;
 
 use crate::admin::access::confirm;
@@ -19,7 +20,7 @@ use crate::admin::users::check_not_login;
 
 pub(super) fn router() -> Router {
     Router::new()
-        .routes(routes!(list_bans, ban))
+        .routes(routes!(list_bans, ban, unban_by_query))
         .routes(routes!(unban))
 }
 
@@ -92,7 +93,35 @@ async fn ban(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Remove a ban.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct BanQuery {
+    /// As shown in the list of bans
+    subject: String,
+}
+
+/// Remove a ban. Unlike a path, the query is safe from a proxy that decodes `%2F`.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/bans",
+    tag = "clients",
+    params(BanQuery, TenantParam),
+    responses(
+        (status = NO_CONTENT, description = "Ban removed"),
+        (status = NOT_FOUND, description = "No such ban", body = Problem),
+        Problem
+    )
+)]
+async fn unban_by_query(
+    node: HandlerState,
+    scope: Scope,
+    caller: Caller,
+    QueryParams(query): QueryParams<BanQuery>,
+) -> Result<StatusCode, Problem> {
+    unban(node, scope, caller, PathParam(query.subject)).await
+}
+
+/// Remove a ban. Behind a proxy, give the subject in the query instead.
 #[utoipa::path(
     delete,
     path = "/api/v1/bans/{subject}",
