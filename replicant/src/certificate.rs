@@ -127,11 +127,17 @@ impl CertificateRenewal<'_> {
                 return Ok(());
             }
         };
+        let previous = self.identity.get().membership;
+        let retires_a_ca =
+            previous.is_some_and(|old| credentials.retires_a_ca_of(&old.credentials));
         self.identity
             .update_membership(|membership| membership.credentials = credentials)?;
         match self.transport.set_credentials(&loaded) {
             Ok(()) => tracing::info!(ca_serial, "installed a new node certificate"),
             Err(error) => tracing::error!(%error, "failed to activate the new node certificate"),
+        }
+        if retires_a_ca {
+            self.transport.close_untrusted_connections();
         }
         Ok(())
     }

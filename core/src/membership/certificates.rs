@@ -258,11 +258,17 @@ impl Certificates {
         let loaded = credentials.load()?;
         let signer = credentials.issuer_serial();
         let trusted = credentials.newest_ca_serial();
+        let previous = self.identity.membership();
+        let retires_a_ca =
+            previous.is_some_and(|old| credentials.retires_a_ca_of(&old.credentials));
         self.identity
             .update_membership(|membership| membership.credentials = credentials)
             .await?;
         self.context.fault_point(FaultPoint::CredentialsPersisted);
         transport.set_credentials(&loaded)?;
+        if retires_a_ca {
+            transport.close_untrusted_connections();
+        }
         self.signing_ca_serial.store(signer, Relaxed);
         self.newest_trusted_ca_serial.store(trusted, Relaxed);
         Ok(())

@@ -32,6 +32,16 @@ impl StoredCredentials {
         serials.max().unwrap_or(0)
     }
 
+    /// Whether a rotation has been finished since `previous`. The absence of a newer CA only means
+    /// that a core's state lags, and such a core needs its open connections to catch up.
+    pub fn retires_a_ca_of(&self, previous: &Self) -> bool {
+        self.oldest_ca_serial() > previous.oldest_ca_serial()
+    }
+
+    fn oldest_ca_serial(&self) -> Option<u32> {
+        self.authorities.iter().map(|(serial, _)| *serial).min()
+    }
+
     /// Parses and validates the stored key and certificates for use with TLS.
     pub fn load(&self) -> Result<Credentials, CredentialsError> {
         let key = PrivatePkcs8KeyDer::from(self.key.as_bytes().to_vec());
@@ -44,5 +54,24 @@ impl StoredCredentials {
 impl fmt::Debug for StoredCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("StoredCredentials(<redacted>)")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_loss_of_the_oldest_ca_is_a_retirement() {
+        let trusting = |serials: &[u32]| StoredCredentials {
+            key: SecretKey::new(Vec::new()),
+            certificate: Vec::new(),
+            authorities: serials.iter().map(|serial| (*serial, Vec::new())).collect(),
+            issued_at: Timestamp::default(),
+        };
+        assert!(trusting(&[2]).retires_a_ca_of(&trusting(&[2, 1])));
+        assert!(trusting(&[2]).retires_a_ca_of(&trusting(&[1])));
+        assert!(!trusting(&[2, 1]).retires_a_ca_of(&trusting(&[1, 2])));
+        assert!(!trusting(&[1]).retires_a_ca_of(&trusting(&[1, 2])));
     }
 }

@@ -23,6 +23,7 @@ use crate::connection::handshake::{self, HandshakeError};
 use crate::connection::hello::{Hello, Refusal};
 use crate::connection::{Connection, dial};
 use crate::endpoint::plane::{Plane, forwarding_connection_id};
+use crate::endpoint::trust_watch::TrustWatch;
 use crate::environment::Environment;
 use crate::pki::credentials::{Credentials, CredentialsError};
 use crate::refusal_log::RefusalLog;
@@ -41,6 +42,7 @@ pub(crate) struct Connector {
     /// `None` after shutdown, because the socket stays open until the last `Endpoint` is dropped.
     endpoint: Mutex<Option<Endpoint>>,
     client_tls_config: RwLock<Arc<QuicClientConfig>>,
+    trust: TrustWatch,
     /// Weak, because the handler may hold this transport. The accept task owns the handler.
     handler: Weak<dyn Serve>,
     pub(crate) refusals: Arc<RefusalLog>,
@@ -97,6 +99,7 @@ impl Connector {
         let connector = Self {
             tasks: TaskGroup::new(Arc::clone(&environment.runtime)),
             jitter: Mutex::new(SplitMix64::seed_from_u64(environment.seed)),
+            trust: TrustWatch::new(credentials, Arc::clone(&environment.time)),
             config,
             environment,
             directory: parts.directory,
@@ -114,11 +117,17 @@ impl Connector {
         let server = server_config(&self.config, &self.environment, credentials)?;
         let client_tls_config =
             credentials.peer_client_config(Arc::clone(&self.environment.time))?;
+        // This comes first, so that it knows every CA that TLS accepts.
+        self.trust.set_credentials(credentials.clone());
         if let Some(endpoint) = &*self.endpoint.lock() {
             endpoint.set_server_config(Some(server));
         }
         *self.client_tls_config.write() = client_tls_config;
         Ok(())
+    }
+
+    pub(crate) fn verify_peers_again(&self) {
+        self.trust.verify_all();
     }
 
     pub(crate) fn set_incarnation(&self, incarnation: Incarnation) {
@@ -297,7 +306,18 @@ impl Connector {
                 max_message_bytes: limits.max_message_bytes,
                 max_one_way_frame_bytes: limits.max_one_way_frame_bytes,
             };
-            tasks.spawn(server.run(tasks.clone()));
+            let quic = context.quic.clone();
+            let distrusted = self.trust.distrusted(handshake::peer_chain(&quic));
+            let serving = server.run(tasks.clone());
+            tasks.spawn(async move {
+                tokio::select! {
+                    biased;
+                    () = distrusted => {
+                        close(&quic, CloseCode::Refused, "the certificate is no longer trusted");
+                    }
+                    () = serving => {}
+                }
+            });
         }
         Arc::new(Connection::new(peer, context, tasks, limits))
     }

@@ -14,6 +14,7 @@
 //! - `peer_link`: all connections to one node, and redialling.
 //! - `round_trips`: whether the network to a node is too slow.
 //! - `accept`: the accept loop, and the limits on unauthenticated diallers.
+//! - `trust_watch`: closing the connections of a retired CA.
 //! - `null_socket`: releasing the UDP port at shutdown.
 
 mod accept;
@@ -22,6 +23,7 @@ mod null_socket;
 mod peer_link;
 mod plane;
 mod round_trips;
+mod trust_watch;
 
 use std::fmt;
 use std::sync::Arc;
@@ -203,6 +205,12 @@ impl Transport {
             link.dial_now();
         }
         Ok(())
+    }
+
+    /// Closes the connections whose peer's certificate the current credentials do not accept,
+    /// including those whose handshake is in progress.
+    pub fn close_untrusted_connections(&self) {
+        self.connector.verify_peers_again();
     }
 
     /// The runtime on which the transport's tasks run.

@@ -5,17 +5,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quinn::crypto::rustls::QuicServerConfig;
+use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
-use quorate_test_support::transport::{HANG_TIMEOUT, new_ca, node_name};
+use quorate_test_support::transport::{HANG_TIMEOUT, Node, new_ca, node_name, now};
 use quorate_transport::{
-    CaFingerprint, Hello, JoinConnectionError, JoinToken, ProtocolRange, Service, TransportConfig,
-    Trust,
+    CaFingerprint, CertificateAuthority, Credentials, Hello, JoinConnectionError, JoinToken,
+    NodeKey, PeerIdentity, ProtocolRange, Service, TransportConfig, Trust,
 };
 use rustls_pki_types::PrivatePkcs8KeyDer;
 
-use crate::common::{assert_contains, join, join_at, start, start_with};
+use crate::common::{HangingHandler, assert_contains, join, join_at, start, start_with};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_protocol_cluster_or_identity_is_refused_in_both_directions() {
@@ -55,6 +56,46 @@ async fn certificate_from_another_ca_is_refused() {
     node2.add_peer(&node1);
     let reason = node2.call_error(&node1).await;
     assert_contains(&reason, "not issued by a CA of this cluster");
+}
+
+/// Gives `node` a certificate from the first of the CAs that it is to trust.
+fn trust(node: &Node, cas: &[&CertificateAuthority]) {
+    let key = NodeKey::restore(&node.key).unwrap();
+    let identity = PeerIdentity::for_node(ClusterId::new(1), node.id, Roles::Core);
+    let certificate = cas[0].issue(&identity, &key.public(), now()).unwrap();
+    let key = PrivatePkcs8KeyDer::from(node.key.clone());
+    let trusted = cas.iter().map(|ca| ca.certificate().clone()).collect();
+    let credentials = Credentials::new(vec![certificate], key.into(), trusted).unwrap();
+    node.transport.set_credentials(&credentials).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retiring_a_ca_closes_only_its_connections() {
+    let old = new_ca(1);
+    let new = CertificateAuthority::generate(ClusterId::new(1), 2, now()).unwrap();
+    let (handler, mut running) = HangingHandler::create();
+    let core = start_with(1, &new, |node| node.handler = handler);
+    trust(&core, &[&new, &old]);
+    let member = start(2, &new);
+    let intruder = start(3, &old);
+    trust(&intruder, &[&old, &new]);
+    member.add_peer(&core);
+    intruder.add_peer(&core);
+    let retire = async {
+        running.wait_for(|count| *count == 2).await.unwrap();
+        trust(&core, &[&new]);
+        core.transport.close_untrusted_connections();
+    };
+    let evict = async {
+        let (reason, ()) = tokio::join!(intruder.call_error(&core), retire);
+        assert!(!core.transport.is_connected(intruder.id), "{reason}");
+        member.call(&core, Service::Control, 0).await.unwrap();
+    };
+    tokio::select! {
+        biased;
+        reason = member.call_error(&core) => panic!("the member's call has ended: {reason}"),
+        () = evict => {}
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
