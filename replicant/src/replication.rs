@@ -380,18 +380,14 @@ impl Replication<'_> {
         let restored = restoring.finish().map_err(Interruption::upstream_failed)?;
         self.status.advance(StageEvent::SnapshotFetched);
         self.status.update_readiness();
-        let missing = self.view.read(|view| {
-            let members = view.members().map(|member| member.id);
-            let missing = members.filter(|id| restored.view.member(*id).is_none());
-            missing.collect::<Vec<_>>()
-        });
+        let missing = self.view.members_missing_from(&restored.view);
         if !self.view.install(restored, node) {
             return Err(Interruption::UpstreamFailed(String::from(
                 "the core's snapshot is older than this node's view",
             )));
         }
         // The snapshot has skipped their removal.
-        for member in missing.unwrap_or_default() {
+        for member in missing {
             self.transport.disconnect(member);
         }
         Ok(())

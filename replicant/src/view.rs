@@ -107,6 +107,14 @@ impl View {
         true
     }
 
+    /// The known members that `snapshot` lacks. They are taken from the directory, because a view
+    /// that has diverged may have lost one without this node having acted on that.
+    pub(crate) fn members_missing_from(&self, snapshot: &ClusterView) -> Vec<NodeId> {
+        let mut members = self.directory.members();
+        members.retain(|node| snapshot.member(*node).is_none());
+        members
+    }
+
     pub(crate) fn invalidate(&self) {
         self.is_invalid.store(true, SeqCst);
         *self.updated_at.lock() = None;
@@ -289,6 +297,8 @@ fn raise(value: &watch::Sender<Revision>, revision: Revision) {
 #[cfg(test)]
 mod tests {
     use futures::future::BoxFuture;
+    use quorate_model::cluster::node_name::NodeName;
+    use quorate_model::ids::{Digest, Incarnation};
     use quorate_model::protocol::feed::encode_changes;
     use quorate_model::state::change::Change;
     use quorate_model::state::notice::Notice;
@@ -323,6 +333,21 @@ mod tests {
         let changes = encode_changes(&vec![Change::MemberRemoved { node }]);
         let removal = update(6, vec![changes], None);
         assert_eq!(view.apply(&removal, local_node), Ok(vec![node]));
+    }
+
+    #[test]
+    fn member_removed_by_a_diverging_update_is_missing_from_the_next_snapshot() {
+        let local_node = NodeId::new(1);
+        let node = NodeId::new(2);
+        let view = View::new(Arc::new(NoBroker), Arc::default());
+        assert!(view.install(restored(5), local_node));
+        let name = NodeName::new("removed@h").unwrap();
+        view.directory
+            .set_member(node, name, Vec::new(), Incarnation::new(1));
+        let changes = encode_changes(&vec![Change::MemberRemoved { node }]);
+        let diverging = update(6, vec![changes], Some(Digest::new(6)));
+        assert!(view.apply(&diverging, local_node).is_err());
+        assert_eq!(view.members_missing_from(&restored(6).view), [node]);
     }
 
     #[test]

@@ -116,6 +116,13 @@ impl PeerDirectory {
         peers.find_map(|(node, entry)| (entry.name == *name).then_some(*node))
     }
 
+    /// The nodes that were recorded with [`Self::set_member`], and have not been marked as removed.
+    pub fn members(&self) -> Vec<NodeId> {
+        let state = self.state.read();
+        let members = state.peers.iter().filter(|(_, entry)| entry.is_member);
+        members.map(|(node, _)| *node).collect()
+    }
+
     pub fn entry(&self, node: NodeId) -> Option<PeerEntry> {
         self.state.read().peers.get(&node).cloned()
     }
