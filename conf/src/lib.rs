@@ -26,7 +26,9 @@ mod value;
 
 pub use diagnostics::{ConfigError, Problem, ValueOrigin, ValueOrigins};
 pub use example::{ExampleKind, example};
-pub use load::{LoadedConfig, Sources, is_sealed, load, masked, resolve_secret, table_entry};
+pub use load::{
+    LoadedConfig, Sources, is_for_cores_only, is_sealed, load, masked, resolve_secret, table_entry,
+};
 pub use sections::Config;
 pub use sections::admin::{AdminConfig, ClientAuth, OidcConfig, OidcGrant, OidcScope};
 pub use sections::auth::{

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use quorate_model::cluster::member::Roles;
 use toml::Value;
 
 use super::checks::missing_keys;
@@ -196,6 +197,14 @@ impl<'a> Target<'a> {
 /// Whether the cluster-wide value of `path` can hold a secret, which must not be shown or logged.
 pub fn is_sealed(path: &str) -> bool {
     Target::find(path).is_ok_and(|target| target.key.is_sealed)
+}
+
+/// Whether a node that is only a replicant ignores the key at `path`.
+pub fn is_for_cores_only(path: &str) -> bool {
+    let Ok(target) = Target::find(path) else {
+        return false;
+    };
+    schema::section(target.section()).is_some_and(|section| !section.applies_to(Roles::Replicant))
 }
 
 /// The key and the name of the table entry that `path` sets, if it sets one. That name can be in

@@ -29,7 +29,7 @@ use toml::Value;
 
 use self::layers::Layers;
 use self::live::Values;
-pub use self::live::{is_sealed, masked, table_entry};
+pub use self::live::{is_for_cores_only, is_sealed, masked, table_entry};
 pub use self::secrets::resolve_secret;
 use self::show::Listing;
 use crate::diagnostics::{ConfigError, Problem, ValueOrigin, ValueOrigins};

@@ -11,7 +11,8 @@ use quorate_admin::api::{
     ClusterConfig, Code, ConfigApplied, ConfigReloaded, DiscardOptions, NodeConfig, Problem,
 };
 use quorate_admin::{JsonBody, PathParam, QueryParams};
-use quorate_conf::{REDACTED, SessionsConfig, is_sealed, masked, table_entry};
+use quorate_conf::{REDACTED, SessionsConfig, is_for_cores_only, is_sealed, masked, table_entry};
+use quorate_model::cluster::member::{Member, Roles};
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::object::Options;
 use quorate_model::state::ClusterState;
@@ -337,7 +338,7 @@ async fn check_everywhere(
     values: &[(String, String)],
 ) -> Result<BTreeMap<NodeId, ConfigCheck>, Problem> {
     let members = node.members.select(|_| true);
-    let query = |_: &_| Query::CheckConfig(values.to_vec());
+    let query = |member: &Member| Query::CheckConfig(shown_to(member.roles, values));
     let responses = node
         .members
         .ask_all::<Result<ConfigCheck, Problem>>(members, query)
@@ -484,6 +485,17 @@ fn seal(expected: Revision, mut values: Vec<(String, String)>) -> Command {
     }))
 }
 
+/// Masks the secrets that a node with these roles does not need.
+fn shown_to(roles: Roles, values: &[(String, String)]) -> Vec<(String, String)> {
+    let mut shown = values.to_vec();
+    for (key, value) in &mut shown {
+        if !roles.is_core() && is_for_cores_only(key) {
+            *value = masked(key, value);
+        }
+    }
+    shown
+}
+
 fn is_mask(key: &str, value: &str) -> bool {
     is_sealed(key) && value.contains(REDACTED)
 }
@@ -517,9 +529,10 @@ pub(super) async fn await_locally(
     Ok((!problems.is_empty()).then_some(problems))
 }
 
-/// Serves `Query::UnsealConfig`.
+/// Serves `Query::UnsealConfig` to a node with these `roles`.
 pub(super) async fn unseal(
     node: &LocalNode,
+    roles: Roles,
     revision: u64,
 ) -> Result<Vec<(String, String)>, Problem> {
     catch_up(node, revision).await?;
@@ -529,7 +542,7 @@ pub(super) async fn unseal(
     if config.revision.get() != revision {
         return Err(Problem::new(Code::TryAgain, "the values have changed"));
     }
-    Ok(config.values)
+    Ok(shown_to(roles, &config.values))
 }
 
 async fn catch_up(node: &LocalNode, revision: u64) -> Result<(), Problem> {
@@ -738,7 +751,22 @@ mod v3 {
 
 #[cfg(test)]
 mod tests {
-    use super::covers;
+    use super::{REDACTED, Roles, covers, shown_to};
+
+    #[test]
+    fn replicant_gets_only_the_secrets_that_it_needs() {
+        let values = |client_secret: &str| {
+            [
+                ("admin.oidc.client_id", "quorate"),
+                ("admin.oidc.client_secret", client_secret),
+                ("auth.jwt.secret", "hunter3"),
+            ]
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        };
+        let stored = values("hunter2");
+        assert_eq!(shown_to(Roles::Replicant, &stored), values(REDACTED));
+        assert_eq!(shown_to(Roles::Both, &stored), stored);
+    }
 
     #[test]
     fn table_entry_covers_only_itself_in_either_spelling() {

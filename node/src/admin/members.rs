@@ -5,6 +5,7 @@
 //! could not subscribe to. Only cores may send the privileged ones, which change how a node
 //! behaves. `ConnectorState` does reveal secrets, and so checks its sender itself.
 //! `UnsealConfig` reveals those of the authenticators, which every member's configuration has.
+//! Only a core gets those that only cores use.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -433,7 +434,10 @@ impl Members {
         // The target would take this core for the sender.
         let needs_sender = matches!(
             query,
-            Query::Audit { .. } | Query::AuditPublish { .. } | Query::ConnectorState { .. }
+            Query::Audit { .. }
+                | Query::AuditPublish { .. }
+                | Query::ConnectorState { .. }
+                | Query::UnsealConfig { .. }
         );
         if query.is_privileged() || needs_sender || matches!(query, Query::Relay { .. }) {
             return Bytes::new();

@@ -85,7 +85,10 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
         }
         Query::CheckConfig(values) => encode(&Ok(config::check_locally(node, values).await)),
         Query::ReleaseConfig => encode(&config::release_locally(node).await),
-        Query::UnsealConfig { revision } => encode(&config::unseal(node, revision).await),
+        Query::UnsealConfig { revision } => {
+            let roles = from.map_or(node.config.node.roles, |peer| peer.roles);
+            encode(&config::unseal(node, roles, revision).await)
+        }
         Query::AwaitConfig { revision } => encode(&config::await_locally(node, revision).await),
         Query::Audit {
             action,
