@@ -30,6 +30,12 @@ pub fn confined_actor(tenant: &str, actor: &str) -> String {
     format!("{TENANT_ACTOR_PREFIX}{tenant}/{actor}")
 }
 
+/// The name of the tenant to which the audit log's `actor` is confined, if it is.
+pub fn tenant_of_actor(actor: &str) -> Option<&str> {
+    let (tenant, _) = actor.strip_prefix(TENANT_ACTOR_PREFIX)?.split_once('/')?;
+    Some(tenant)
+}
+
 /// The SHA-256 hash of a key's 256-bit secret, which is too long to guess from the hash.
 pub type KeyHash = [u8; 32];
 
@@ -287,8 +293,7 @@ pub struct AuditRecord {
 impl AuditRecord {
     /// The name of the tenant to which the actor is confined, if it is.
     pub(crate) fn tenant(&self) -> Option<&str> {
-        let (tenant, _) = (self.actor.strip_prefix(TENANT_ACTOR_PREFIX)?).split_once('/')?;
-        Some(tenant)
+        tenant_of_actor(&self.actor)
     }
 
     pub(crate) fn text_bytes(&self) -> usize {

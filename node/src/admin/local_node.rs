@@ -40,6 +40,7 @@ use super::publish_tally::PublishTally;
 use super::quorum::QuorumContact;
 use super::scope::unescape_prefixes;
 use super::stats_history::StatsHistory;
+use super::throttle::AuditThrottle;
 use crate::certificates::Certificates;
 use crate::discovery::Discovery;
 use crate::live_config::LiveConfig;
@@ -83,6 +84,7 @@ pub(crate) struct LocalNode {
     pub(super) members: Members,
     pub(super) oidc: OidcState,
     pub(super) publishes: PublishTally,
+    pub(super) replicant_audits: parking_lot::Mutex<AuditThrottle>,
     pub(super) quorum: QuorumContact,
     pub(super) retry_locks: RetryLocks,
     pub(super) stats: StatsHistory,
@@ -142,6 +144,7 @@ impl LocalNode {
             key_searches: SearchQueue::default(),
             oidc: OidcState::default(),
             publishes: PublishTally::default(),
+            replicant_audits: parking_lot::Mutex::default(),
             stats: StatsHistory::default(),
             workers: RwLock::default(),
         }

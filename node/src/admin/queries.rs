@@ -1,20 +1,26 @@
 //! Passes each query of a member to the module that answers it.
 
+use std::net::IpAddr;
+use std::time::Instant;
+
 use bytes::Bytes;
+use quorate_admin::api::Problem;
 use quorate_core::DiscardMode;
-use quorate_model::admin::PUBLISH_ACTION;
+use quorate_model::admin::{PUBLISH_ACTION, tenant_of_actor};
 use quorate_model::ids::{NodeId, ObjectId, Revision, TenantId};
 use quorate_model::state::view::ClusterView;
 use quorate_transport::KnownPeer;
 
+use super::access::try_again;
 use super::caller::Caller;
 use super::local_node::LocalNode;
-use super::members::{Query, encode};
+use super::members::{NodeAction, Query, encode};
 use super::messaging::{
     clients, diagnosis, paging, publish, routes, stored_rights, subscribers, trace, traffic,
 };
 use super::monitoring::{check, report, scrub};
 use super::objects::{births, consumers, retry, roll_call, workers};
+use super::scope::unknown_tenant;
 use super::{config, drain, fault_tolerance, finder, pending_files, safe_stop, tenant_usage};
 
 /// Returns an empty response for a malformed or forbidden query. `from` is `None` for this node.
@@ -95,28 +101,16 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
             actor,
             address,
         } => {
-            let via = from.map(|peer| peer.name.to_string());
-            let caller = Caller {
-                address,
-                via: via.clone(),
-                ..Caller::local(&actor)
-            };
-            node.audit(&caller, action.name(), via.unwrap_or_default())
-                .await;
-            encode(&Ok(()))
+            let caller = reported_caller(from.as_ref(), &actor, address);
+            encode(&audit_action(node, from.as_ref(), &caller, action).await)
         }
         Query::AuditPublish {
             actor,
             address,
             target,
         } => {
-            let caller = Caller {
-                address,
-                via: from.map(|peer| peer.name.to_string()),
-                ..Caller::local(&actor)
-            };
-            node.audit(&caller, PUBLISH_ACTION, target).await;
-            encode(&Ok(()))
+            let caller = reported_caller(from.as_ref(), &actor, address);
+            encode(&audit_publish(node, &caller, target).await)
         }
         Query::Workers => encode(&Ok(workers::local_statuses(node))),
         Query::Deliveries { sink } => {
@@ -148,6 +142,47 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
             query,
         } => node.members.relay(NodeId::new(target), &query).await,
     }
+}
+
+fn reported_caller(from: Option<&KnownPeer>, actor: &str, address: Option<IpAddr>) -> Caller {
+    Caller {
+        address,
+        via: from.map(|peer| peer.name.to_string()),
+        ..Caller::local(actor)
+    }
+}
+
+/// Serves `Query::Audit`.
+async fn audit_action(
+    node: &LocalNode,
+    from: Option<&KnownPeer>,
+    caller: &Caller,
+    action: NodeAction,
+) -> Result<(), Problem> {
+    if let Some(peer) = from {
+        let charged = node
+            .replicant_audits
+            .lock()
+            .charge(peer.node, Instant::now());
+        if charged.is_err() {
+            return Err(try_again("this node has asked for too many audit entries"));
+        }
+    }
+    let target = caller.via.clone().unwrap_or_default();
+    node.audit(caller, action.name(), target).await;
+    Ok(())
+}
+
+/// Serves `Query::AuditPublish`.
+async fn audit_publish(node: &LocalNode, caller: &Caller, target: String) -> Result<(), Problem> {
+    // Each made-up tenant would get a share of the entries, at the expense of the real ones.
+    if let Some(tenant) = tenant_of_actor(&caller.identity.actor)
+        && node.view(|view| view.policy().tenants().id_of(tenant).is_none())?
+    {
+        return Err(unknown_tenant(tenant));
+    }
+    node.audit(caller, PUBLISH_ACTION, target).await;
+    Ok(())
 }
 
 /// Whether `view` shows that `peer` is not a member. A certificate outlives its membership, and a

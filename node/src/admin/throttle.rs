@@ -1,5 +1,5 @@
 //! Limits password guessing, per network and per account, and the requests that logins cause to an
-//! OpenID Connect provider. Time is an argument.
+//! OpenID Connect provider. Also limits the audit entries of replicants. Time is an argument.
 //!
 //! An attempt is charged before the password is checked, so that concurrent attempts cannot exceed
 //! a limit, and is refunded unless the password was wrong. An account recovers faster than a
@@ -14,6 +14,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use quorate_model::access::UserName;
+use quorate_model::ids::NodeId;
 
 const NETWORK_BURST: u32 = 10;
 const NETWORK_INTERVAL: Duration = Duration::from_secs(10);
@@ -25,6 +26,10 @@ const EXCHANGE_NETWORK_BURST: u32 = 20;
 const EXCHANGE_NETWORK_INTERVAL: Duration = Duration::from_millis(500);
 const EXCHANGE_TOTAL_BURST: u32 = 60;
 const EXCHANGE_TOTAL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// At this rate, a replicant takes over four months to fill the audit log through three cores.
+const AUDIT_BURST: u32 = 100;
+const AUDIT_INTERVAL: Duration = Duration::from_hours(1);
 
 /// A full table forgets the entry that is closest to recovery. That of accounts first waits for it
 /// to recover.
@@ -124,6 +129,28 @@ impl ExchangeThrottle {
     }
 }
 
+/// Limits the drains and reloads that a core audits for each replicant. It cannot verify them, and
+/// they displace the entries of real changes.
+pub(super) struct AuditThrottle(Buckets<NodeId>);
+
+impl Default for AuditThrottle {
+    fn default() -> Self {
+        Self(Buckets::new(AUDIT_BURST, AUDIT_INTERVAL))
+    }
+}
+
+impl AuditThrottle {
+    /// Charges an entry, or returns how long the replicant must wait.
+    pub(super) fn charge(&mut self, replicant: NodeId, now: Instant) -> Result<(), Duration> {
+        let wait = self.0.wait(&replicant, now);
+        if !wait.is_zero() {
+            return Err(wait);
+        }
+        self.0.charge(&replicant, now);
+        Ok(())
+    }
+}
+
 /// Token buckets, each stored as the time at which it will be full again.
 struct Buckets<K> {
     burst: u32,
@@ -193,6 +220,18 @@ mod tests {
     fn attempt(name: &str, host: u32) -> Attempt {
         let address = Ipv4Addr::from_bits(host).into();
         (UserName::new(name).unwrap(), Some(address))
+    }
+
+    #[test]
+    fn flood_of_audit_entries_costs_only_its_replicant() {
+        let mut throttle = AuditThrottle::default();
+        let start = Instant::now();
+        let flooder = NodeId::new(1);
+        let accepted = (0..10_000).filter(|_| throttle.charge(flooder, start).is_ok());
+        assert_eq!(accepted.count(), AUDIT_BURST as usize);
+        assert_eq!(throttle.charge(NodeId::new(2), start), Ok(()));
+        assert_eq!(throttle.charge(flooder, start + AUDIT_INTERVAL), Ok(()));
+        assert!(throttle.charge(flooder, start + AUDIT_INTERVAL).is_err());
     }
 
     #[test]
