@@ -86,7 +86,9 @@ fn credentials_end_with_their_tenant() {
 
     core.cli("tenant delete acme").expect_failure(EXIT_USAGE);
     core.cli("tenant delete acme --yes").expect_success();
-    core.cli("tenant create acme").expect_success();
+    core.cli("tenant create acme").expect_failure(EXIT_USAGE);
+    core.cli("tenant create other").expect_success();
+    core.cli("tenant create acme --yes").expect_success();
     assert_eq!(status_of(core, key, "GET /whoami"), 401);
     assert_eq!(login(core, "acme:alice", PASSWORD).status, 401);
 }
