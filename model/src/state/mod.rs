@@ -712,6 +712,12 @@ impl ClusterState {
         })
     }
 
+    /// Whether the audit log still has such a change by a caller that is not confined to a tenant.
+    pub fn has_audited(&self, action: &str, target: &str) -> bool {
+        let mut entries = self.core.rows.audit_log.iter();
+        entries.any(|(_, entry)| entry.record.action == action && entry.record.target == target)
+    }
+
     pub fn audit_entry_count(&self) -> usize {
         let rows = &self.core.rows;
         rows.audit_log.len() + rows.publish_audit_log.len() + rows.tenant_audit_log.len()

@@ -28,6 +28,7 @@ use super::tenant_usage::usage;
 use super::{discard, objects};
 
 const OFF: &str = "off";
+const DELETE_ACTION: &str = "tenant.delete";
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -58,7 +59,7 @@ async fn create_tenant(
     }
     let settings = updated(TenantSettings::default(), &request)?;
     require_finalized(&node, "tenants cannot be created").await?;
-    discard::check(&caller, discard::of_new_tenant(&node, name)).await?;
+    discard::check(&caller, creation_loss(&node, name)).await?;
     let target = audit_target(name, &TenantSettings::default(), &settings);
     let edit = TenantEdit::Create {
         name: valid_name,
@@ -196,7 +197,7 @@ async fn delete_tenant(
             id: tenant.id,
             state: TenantState::Deleting,
         };
-        commit(&node, &caller, "tenant.delete", name, edit).await?;
+        commit(&node, &caller, DELETE_ACTION, name, edit).await?;
     }
     found.state = TenantStatus::Deleting;
     Ok((StatusCode::ACCEPTED, Json(found)))
@@ -270,6 +271,24 @@ async fn release_cas(
         unconfirmed,
         held_back: None,
     }))
+}
+
+/// What must be confirmed before the tenant `name` is created.
+async fn creation_loss(node: &LocalNode, name: &str) -> Result<Loss, Problem> {
+    let mut loss = discard::of_new_tenant(node, name).await?;
+    // Only the audit log remembers the names of deleted tenants.
+    let is_reused = node.read(|state| {
+        let is_free = state.view().policy().tenants().find(name).is_none();
+        is_free && state.has_audited(DELETE_ACTION, name)
+    });
+    if is_reused.await? {
+        loss.include(Loss::of_service(format!(
+            "a deleted tenant had the name `{name}`: its clients and administrators, even revoked \
+             or banned ones, can enter the new one through any listener, token or backend that \
+             still names it"
+        )));
+    }
+    Ok(loss)
 }
 
 /// Says what deleting the tenant would discard.

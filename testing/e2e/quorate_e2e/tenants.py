@@ -117,9 +117,9 @@ class Tenant:
         self.connections = ExitStack()
 
     @classmethod
-    def create(cls, operator, name, **settings):
+    def create(cls, operator, name, force=False, **settings):
         """The new tenant has the user `alice`."""
-        operator.post("/tenants", {"name": name, **settings})
+        operator.post("/tenants", {"name": name, **settings}, force=force)
         tenant = cls(operator, name)
         tenant.add_user("alice")
         return tenant

@@ -737,7 +737,7 @@ def test_next_tenant_of_a_name_inherits_nothing(cluster, operator, new_tenant, r
 
     cluster.cores[0].cli("tenant", "delete", old.name, "--yes")
     online.wait_closed()
-    with Tenant.create(operator, old.name) as new:
+    with Tenant.create(operator, old.name, force=True) as new:
         assert new.info()["id"] != old_id
         assert new.info()["allowed_targets"] == []
         state = dump(new, [""])
@@ -800,7 +800,7 @@ def test_tenants_survive_backup_and_restore(binary, cleanup, rejecting_url, tmp_
         assert differences(expected, state(tenant)) == []
     assert Api(node, key).get("/whoami")["tenant"] == "acme"
     assert operator.get("/retained")["total"] == 0
-    assert operator.post("/tenants", {"name": "gone"})["id"] > deleted_id
+    assert operator.post("/tenants", {"name": "gone"}, force=True)["id"] > deleted_id
     assert is_refused(lambda: globex.connect("sleeper", "bob", persistent=True))
     globex.update(suspended=False)
     for tenant in tenants:

@@ -69,7 +69,7 @@ class NoisyTenant:
             f"--max-message-rate={TENANT_MESSAGE_RATE}",
             "--max-stored-bytes=4MB",
         ]
-        self.trial.administer("tenant", "create", TENANT, *quotas)
+        self.trial.administer("tenant", "create", TENANT, "--yes", *quotas)
         digest = hashlib.sha256(mqtt.PASSWORD.encode()).hexdigest()
         table = "user_id,password_hash\n" + "".join(f"{name},{digest}\n" for name in self.names)
         options = ["--format=emqx", "--algorithm=sha256", "--salt-position=disable"]
