@@ -139,7 +139,7 @@ impl<'a> Survey<'a> {
                 listed_count += usize::from(is_within_limit);
                 let is_recorded = is_within_limit || rank < MAX_CONSUMERS_PER_FILTER;
                 let user = self.sessions.user_of(consumer);
-                let holder = Holder::of(consumer, user.as_ref());
+                let holder = Holder::of(consumer, user.as_ref(), self.sessions.last_tenant());
                 if !is_recorded && !holders.contains_key(&holder) {
                     continue;
                 }

@@ -170,13 +170,12 @@ impl BacklogSpan {
 }
 
 impl Holder {
-    pub fn of(consumer: &ReaderId, user: Option<&UserName>) -> Self {
-        let tenant = match consumer {
-            ReaderId::Session(client) => client.tenant(),
-            ReaderId::Group(filter) => filter.tenant(),
-        };
+    /// A consumer from release 0.3 can have the prefix of an ID beyond `last_tenant`. It counts as
+    /// the default tenant's, also because that release cannot decode [`Self::Tenant`].
+    pub fn of(consumer: &ReaderId, user: Option<&UserName>, last_tenant: TenantId) -> Self {
+        let tenant = consumer.tenant();
         match user {
-            _ if !tenant.is_default() => Self::Tenant(tenant),
+            _ if !tenant.is_default() && tenant <= last_tenant => Self::Tenant(tenant),
             Some(user) => Self::Principal(user.clone()),
             None => Self::Anonymous(consumer.clone()),
         }

@@ -605,6 +605,7 @@ impl ClusterState {
             group_readers: self.core.group_readers.clone(),
             digest: self.sessions_digest(),
             ended_readers: self.core.ended_readers.clone(),
+            last_tenant: self.view.policy().tenants().last_id,
         }
     }
 

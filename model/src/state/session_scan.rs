@@ -91,9 +91,26 @@ pub struct SessionsSnapshot {
     pub(super) group_readers: OrdSet<(TopicFilter, TopicFilter)>,
     pub(super) digest: Digest,
     pub(super) ended_readers: EndedReaders,
+    pub(super) last_tenant: TenantId,
 }
 
 impl SessionsSnapshot {
+    /// The highest ID that a tenant has had.
+    pub const fn last_tenant(&self) -> TenantId {
+        self.last_tenant
+    }
+
+    /// The sessions whose client ID has the prefix of a tenant that has yet to be created. Only
+    /// release 0.3 has accepted such IDs, so no client can resume them.
+    pub fn clients_of_future_tenants(&self) -> Vec<ClientId> {
+        let clients = self.clients.select("", |client| {
+            let is_selected =
+                client.session.is_some() && TenantId::of(client.id) > self.last_tenant;
+            is_selected.then(|| well_formed(rows::decode_id(client.id)))
+        });
+        clients.collect()
+    }
+
     pub fn ids(&self) -> impl Iterator<Item = SessionId> + Send {
         self.clients.select("", |client| client.session)
     }

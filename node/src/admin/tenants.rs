@@ -15,10 +15,12 @@ use quorate_conf::ByteSize;
 use quorate_model::access::command::Edit;
 use quorate_model::access::{Cidr, Tenant, TenantEdit, TenantName, TenantSettings, TenantState};
 use quorate_model::ids::TenantId;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::command::Command;
 use quorate_model::text::contains_ignore_case;
 use utoipa_axum::routes;
 
-use super::access::{apply, current_policy, require_finalized};
+use super::access::{apply, blocking, current_policy, require_finalized};
 use super::caller::Caller;
 use super::discard::{Loss, TenantStorage};
 use super::local_node::{HandlerState, LocalNode, Router};
@@ -29,6 +31,8 @@ use super::{discard, objects};
 
 const OFF: &str = "off";
 const DELETE_ACTION: &str = "tenant.delete";
+/// A client ID can have 64 KiB, and a session many subscriptions.
+const DROPS_PER_ENTRY: usize = 8;
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -60,6 +64,7 @@ async fn create_tenant(
     let settings = updated(TenantSettings::default(), &request)?;
     require_finalized(&node, "tenants cannot be created").await?;
     discard::check(&caller, creation_loss(&node, name)).await?;
+    Box::pin(drop_unreachable_sessions(&node, &caller)).await?;
     let target = audit_target(name, &TenantSettings::default(), &settings);
     let edit = TenantEdit::Create {
         name: valid_name,
@@ -288,7 +293,48 @@ async fn creation_loss(node: &LocalNode, name: &str) -> Result<Loss, Problem> {
              still names it"
         )));
     }
+    let clients = unreachable_sessions(node).await?;
+    if !clients.is_empty() {
+        loss.include(Loss::of_service(format!(
+            "this deletes the sessions from release 0.3 whose client IDs have a tenant's prefix, \
+             and which no client can resume (sessions: {})",
+            clients.len()
+        )));
+        loss.include(discard::of_sessions(node, clients).await?);
+    }
     Ok(loss)
+}
+
+/// The sessions from release 0.3 that new tenants would inherit.
+async fn unreachable_sessions(node: &LocalNode) -> Result<Vec<ClientId>, Problem> {
+    let read = node.read(|state| {
+        (
+            state.sessions_snapshot(),
+            state.tenants_with_clients().max(),
+        )
+    });
+    let (sessions, highest) = read.await?;
+    if highest.is_none_or(|highest| highest <= sessions.last_tenant()) {
+        return Ok(Vec::new());
+    }
+    blocking(move || Ok(sessions.clients_of_future_tenants())).await
+}
+
+async fn drop_unreachable_sessions(node: &LocalNode, caller: &Caller) -> Result<(), Problem> {
+    let clients = unreachable_sessions(node).await?;
+    if clients.is_empty() {
+        return Ok(());
+    }
+    for batch in clients.chunks(DROPS_PER_ENTRY) {
+        let batch = batch.iter().cloned();
+        let commands = batch
+            .map(|client| Command::DropSession { client })
+            .collect();
+        node.propose(commands).await?;
+    }
+    let target = format!("with a tenant's prefix, count: {}", clients.len());
+    node.audit(caller, "session.drop", target).await;
+    Ok(())
 }
 
 /// Says what deleting the tenant would discard.

@@ -6,9 +6,11 @@ use crate::access::command::{AccessCommand, Edit};
 use crate::access::{TenantEdit, TenantName, TenantQuotas, TenantSettings, UserName};
 use crate::ids::TenantId;
 use crate::limits::{Resource, Scope};
+use crate::message_log::Holder;
 use crate::object::{CatalogCommand, ObjectKind, ObjectName, ObjectSpec, Options};
 use crate::quota::Quotas;
 use crate::session::client_id::ClientId;
+use crate::session::reader_id::ReaderId;
 use crate::session::will::{WillId, WillKind};
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
@@ -181,6 +183,27 @@ fn tenant_leaves_as_much_room_for_events_as_it_uses() {
 
 /// Release 0.3 lets a client choose an ID with the prefix of a tenant, and applies its commands like
 /// any others. It cannot decode `Rejection::TenantDeleted`.
+#[test]
+fn session_with_a_prefix_belongs_to_no_tenant_before_that_is_created() {
+    let client = ClientId::in_tenant(ACME, "a").unwrap();
+    let reader = ReaderId::Session(client.clone());
+    let mut old = cluster_at(3);
+    connect(&mut old, 1, (ACME, "a"), 60).unwrap();
+    connect(&mut old, 1, (TenantId::DEFAULT, "a"), 60).unwrap();
+    assert_eq!(old.state.tenants_with_clients().max(), Some(ACME));
+    let sessions = old.state.sessions_snapshot();
+    assert_eq!(sessions.clients_of_future_tenants(), [client]);
+    let holder = Holder::of(&reader, None, sessions.last_tenant());
+    assert_eq!(holder, Holder::Anonymous(reader.clone()));
+
+    let mut new = cluster_with(|_| ());
+    connect(&mut new, 1, (ACME, "a"), 60).unwrap();
+    let sessions = new.state.sessions_snapshot();
+    assert!(sessions.clients_of_future_tenants().is_empty());
+    let holder = Holder::of(&reader, None, sessions.last_tenant());
+    assert_eq!(holder, Holder::Tenant(ACME));
+}
+
 #[test]
 fn prefix_of_a_tenant_has_no_meaning_in_version_3() {
     let first_rejections = |tenant: TenantId| {
