@@ -110,6 +110,25 @@ fn store_beside_that_of_the_identity_is_kept() {
 }
 
 #[test]
+fn join_deletes_only_the_store_that_the_identity_names() {
+    reserve_nodes(2);
+    let base_dir = tempfile::tempdir().unwrap();
+    let seed = Node::start_standalone(base_dir.path(), "core1");
+    let core = Node::start_standalone(base_dir.path(), "core2");
+    core.wait_for_http("/readyz?verbose", &["\nready\n"]);
+    let own_store = raft_store_dir(&core);
+    let other_store = core.dir.join("raft-0000000000000001");
+    fs::create_dir(&other_store).unwrap();
+
+    let address = seed.core_address();
+    let token = seed.create_core_token();
+    let join = format!("node join --core {address} --token {token} --wipe");
+    core.cli(&join).expect_success();
+    assert!(!own_store.exists());
+    assert!(other_store.exists());
+}
+
+#[test]
 fn deleted_message_log_is_not_recreated() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut core = Node::start_standalone(base_dir.path(), "core1");
