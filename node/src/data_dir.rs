@@ -6,6 +6,7 @@
 //! identity.damaged  an unreadable identity file; a core deletes it once it has joined again
 //! raft-ID/       the Raft log and snapshots that the node wrote under node ID `ID`
 //!   messages/    the stored messages of persistent MQTT sessions (the message log)
+//! discard-ID     marks `raft-ID/` for deletion, unless `identity` names it
 //! ballast        keeps disk space for the node to start and recover on a full disk
 //! clock-skew     how far a core's wall clock is ahead of the others, if it ever has been
 //! discovery-off  exists if an operator has disabled the automatic search for other nodes
@@ -28,6 +29,7 @@ use rustix::fs::{CWD, FallocateFlags, Mode, RenameFlags, fallocate, renameat_wit
 
 const PRIVATE_DIR_MODE: u32 = 0o700;
 const STORE_PREFIX: &str = "raft-";
+const DISCARD_MARK_PREFIX: &str = "discard-";
 pub(crate) const MESSAGE_LOG_DIR: &str = "messages";
 pub(crate) const LOCK_FILE: &str = "lock";
 const IDENTITY_FILE: &str = "identity";
@@ -106,16 +108,41 @@ impl DataDir {
         store_owners(&self.path).map_err(|cause| new_disk_error("read", &self.path, cause))
     }
 
-    /// Deletes the Raft stores of all node IDs other than `node`, or every store if `node` is
-    /// `None`, and any damaged identity file.
+    fn discard_mark_path(&self, node: NodeId) -> PathBuf {
+        self.path.join(format!("{DISCARD_MARK_PREFIX}{node}"))
+    }
+
+    pub(crate) fn mark_store_for_discard(&self, node: NodeId) -> Result<(), DiskError> {
+        let file = self.discard_mark_path(node);
+        let write = || -> io::Result<()> {
+            private_file_options().open(&file)?.sync_all()?;
+            File::open(&self.path)?.sync_all()
+        };
+        write().map_err(|cause| new_disk_error("write", &file, cause))
+    }
+
+    /// Deletes the marked stores other than that of `node`, the scratch stores of recoveries, all
+    /// marks, and any damaged identity file.
     pub(crate) fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError> {
         let disk_error = |cause| new_disk_error("remove old stores in", &self.path, cause);
+        let marked = node_ids_after(DISCARD_MARK_PREFIX, &self.path).map_err(disk_error)?;
         for owner in store_owners(&self.path).map_err(disk_error)? {
-            if Some(owner) != node {
+            let is_disposable = marked.contains(&owner) || !owner.is_real_node();
+            if is_disposable && Some(owner) != node {
                 let path = self.store_path(owner);
                 fs::remove_dir_all(&path)
                     .map_err(|cause| new_disk_error("remove", &path, cause))?;
             }
+        }
+        let remove_mark = |owner: NodeId| -> io::Result<()> {
+            let directory = File::open(&self.path)?;
+            // The remains of a store would be kept for good if a crash left them without the mark.
+            directory.sync_all()?;
+            fs::remove_file(self.discard_mark_path(owner))?;
+            directory.sync_all()
+        };
+        for owner in marked {
+            remove_mark(owner).map_err(disk_error)?;
         }
         match fs::remove_file(self.path.join(DAMAGED_IDENTITY_FILE)) {
             Err(cause) if cause.kind() != io::ErrorKind::NotFound => Err(disk_error(cause)),
@@ -196,7 +223,8 @@ impl DataDir {
     /// identity file belongs to a core.
     pub(crate) fn check_no_store(&self) -> Result<(), DiskError> {
         let disk_error = |cause| new_disk_error("read", &self.path, cause);
-        let Some(suffix) = store_suffixes(&self.path).map_err(disk_error)?.pop() else {
+        let mut suffixes = suffixes_after(STORE_PREFIX, &self.path).map_err(disk_error)?;
+        let Some(suffix) = suffixes.pop() else {
             return Ok(());
         };
         let store = self.path.join(format!("{STORE_PREFIX}{suffix}"));
@@ -347,14 +375,12 @@ impl StoppedDir {
     }
 }
 
-/// What follows `STORE_PREFIX` in each name in `directory` that starts with it.
-fn store_suffixes(directory: &Path) -> io::Result<Vec<String>> {
+/// What follows `prefix` in each name in `directory` that starts with it.
+fn suffixes_after(prefix: &str, directory: &Path) -> io::Result<Vec<String>> {
     let mut suffixes = Vec::new();
     for entry in fs::read_dir(directory)? {
         let name = entry?.file_name();
-        let suffix = name
-            .to_str()
-            .and_then(|name| name.strip_prefix(STORE_PREFIX));
+        let suffix = name.to_str().and_then(|name| name.strip_prefix(prefix));
         suffixes.extend(suffix.map(str::to_owned));
     }
     Ok(suffixes)
@@ -363,8 +389,12 @@ fn store_suffixes(directory: &Path) -> io::Result<Vec<String>> {
 /// The node IDs that have a store in `directory`. A name that [`DataDir::store_path`] does not
 /// produce, such as `raft-ID.bak`, belongs to the operator.
 fn store_owners(directory: &Path) -> io::Result<Vec<NodeId>> {
+    node_ids_after(STORE_PREFIX, directory)
+}
+
+fn node_ids_after(prefix: &str, directory: &Path) -> io::Result<Vec<NodeId>> {
     let mut owners = Vec::new();
-    for suffix in store_suffixes(directory)? {
+    for suffix in suffixes_after(prefix, directory)? {
         let Ok(id) = u64::from_str_radix(&suffix, 16) else {
             continue;
         };
@@ -691,17 +721,31 @@ mod tests {
     }
 
     #[test]
-    fn stores_of_other_node_ids_are_deleted() {
+    fn only_marked_and_scratch_stores_are_deleted() {
         let temp_dir = tempfile::tempdir().unwrap();
         let dir = DataDir::open(&temp_dir.path().join("data")).unwrap();
-        let old = NodeId::new(1);
-        let new = NodeId::new(2);
-        for node in [old, new] {
+        let [old, new, unknown] = [1, 2, 3].map(NodeId::new);
+        let scratch = new.reader();
+        for node in [old, new, unknown, scratch] {
             fs::create_dir(dir.store_path(node)).unwrap();
         }
+        let remaining = || {
+            let mut owners = dir.store_owners().unwrap();
+            owners.sort_unstable();
+            owners
+        };
+        dir.mark_store_for_discard(old).unwrap();
+        dir.mark_store_for_discard(new).unwrap();
         dir.discard_stores_except(Some(new)).unwrap();
-        assert!(!dir.store_path(old).exists() && dir.store_path(new).exists());
+        assert_eq!(remaining(), [new, unknown]);
+
+        // The store that was in use has lost its mark.
         dir.discard_stores_except(None).unwrap();
-        assert!(!dir.store_path(new).exists() && dir.path().join("lock").exists());
+        assert_eq!(remaining(), [new, unknown]);
+
+        dir.mark_store_for_discard(new).unwrap();
+        dir.discard_stores_except(None).unwrap();
+        assert_eq!(remaining(), [unknown]);
+        assert!(dir.path().join("lock").exists());
     }
 }

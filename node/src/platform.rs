@@ -94,6 +94,10 @@ impl Platform for OsPlatform {
         self.dir.swap_stores(node, other)
     }
 
+    fn mark_store_for_discard(&self, node: NodeId) -> Result<(), DiskError> {
+        self.dir.mark_store_for_discard(node)
+    }
+
     fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError> {
         self.dir.discard_stores_except(node)
     }

@@ -86,6 +86,9 @@ pub fn restore_backup(
             target: format!("{} as of {}", header.cluster_name, header.started.rfc3339()),
         },
     };
+    // A repeated restore deletes what an interrupted one has written.
+    platform.mark_store_for_discard(node)?;
     rebuild::write_stores(platform, node, &mut || decoder.next_record(), &plan)?;
-    Ok(save(MembershipState::Restored { node })?)
+    save(MembershipState::Restored { node })?;
+    Ok(platform.discard_stores_except(Some(node))?)
 }

@@ -31,7 +31,7 @@ use crate::local::context::NodeContext;
 use crate::local::declarations::{Declarations, DeclaredNames};
 use crate::local::identity::{MemberStage, Membership, MembershipState, PendingJoin};
 use crate::local::identity_store::IdentityStore;
-use crate::local::platform::FaultPoint;
+use crate::local::platform::{FaultPoint, Platform, run_blocking};
 use crate::local::stores::find_unknown_store;
 use crate::membership::join_error::{JoinError, RetryDecision};
 use crate::membership::operation::{OperationStatus, OperationStep};
@@ -425,6 +425,9 @@ impl Joiner {
                 self.check_closed_stores(&known_cores)?;
             }
         }
+        // Admission takes the former ID off the list.
+        self.mark_store_of_lost_identity(&known_cores, pending.may_wipe)
+            .await?;
         let node = pending.node;
         let update = self.identity.update(|identity| {
             let pending = identity
@@ -500,16 +503,43 @@ impl Joiner {
         if is_rebuild {
             return Ok(());
         }
-        let damaged = identity
-            .store_owner()
-            .filter(|_| self.lifecycle.awaits_repair());
-        let unknown =
-            find_unknown_store(&*self.context.platform, &identity).map_err(JoinError::node)?;
-        let Some(owner) = damaged.or(unknown) else {
+        let closed = if identity.is_lost() {
+            find_unknown_store(&*self.context.platform, &identity).map_err(JoinError::node)?
+        } else {
+            let owner = identity.store_owner();
+            owner.filter(|_| self.lifecycle.awaits_repair())
+        };
+        let Some(owner) = closed else {
             return Ok(());
         };
         let summary = format!("the store raft-{owner} of a former membership");
         Err(JoinError::HasData { summary })
+    }
+
+    /// Lets the join delete the store of a core that has lost its identity: the one whose ID the
+    /// target has under this core's name or, with `may_wipe`, the only one. The name alone proves
+    /// nothing, because another cluster can have it too.
+    async fn mark_store_of_lost_identity(
+        &self,
+        target: &KnownCores,
+        may_wipe: bool,
+    ) -> Result<(), JoinError> {
+        let identity = self.identity.get();
+        if !identity.is_lost() {
+            return Ok(());
+        }
+        let namesake = target.cores.iter().find(|core| core.name == identity.name);
+        let former_id = namesake.map(|core| core.node);
+        let mark = move |platform: &dyn Platform| {
+            let owners = platform.store_owners()?;
+            let replaced = match owners[..] {
+                [only] if may_wipe => Some(only),
+                _ => former_id.filter(|id| owners.contains(id)),
+            };
+            replaced.map_or(Ok(()), |owner| platform.mark_store_for_discard(owner))
+        };
+        let marked = run_blocking(&self.context.platform, mark).await;
+        marked.map_err(JoinError::node)
     }
 
     /// Checks that this node can abandon its current cluster: it must be the only member, and hold

@@ -154,6 +154,11 @@ impl NodeIdentity {
         }
     }
 
+    /// Whether this stands in for a damaged or missing identity, and so names no store.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.damage.is_some() && self.store_owner().is_none()
+    }
+
     /// The node ID whose stores are in use.
     pub fn store_owner(&self) -> Option<NodeId> {
         match self.state {

@@ -75,12 +75,20 @@ impl IdentityStore {
         if next == current {
             return Ok(());
         }
+        let former_owner = current.store_owner();
+        let abandoned = former_owner.filter(|owner| Some(*owner) != next.store_owner());
         let store = Arc::clone(self);
         // The task owns the lock guard, so the lock is held until the write ends, even if this
         // future is dropped.
         let write_task = crate::spawn(async move {
             let to_save = next.clone();
-            let save = move |platform: &dyn Platform| platform.save_identity(&to_save);
+            let save = move |platform: &dyn Platform| {
+                // After the write, only the mark shows that the store was this node's.
+                if let Some(owner) = abandoned {
+                    platform.mark_store_for_discard(owner)?;
+                }
+                platform.save_identity(&to_save)
+            };
             let result = run_blocking(&store.platform, save).await;
             if result.is_ok() {
                 *store.current.lock() = next;

@@ -58,7 +58,15 @@ pub trait Platform: Send + Sync + 'static {
         false
     }
 
-    /// Deletes the stores of all node IDs other than `node`, or every store if `node` is `None`.
+    /// Records durably that the stores of `node`, which need not exist yet, may be deleted unless
+    /// the identity names them. Only a platform on which an operator can move files needs marks.
+    /// On any other, every store counts as marked.
+    fn mark_store_for_discard(&self, _node: NodeId) -> Result<(), DiskError> {
+        Ok(())
+    }
+
+    /// Deletes the marked stores other than those of `node`, and the scratch stores of recoveries.
+    /// Then removes all marks.
     fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError>;
 
     /// Exchanges all stores of one node ID with those of another, atomically and durably. None may

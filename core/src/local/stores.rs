@@ -29,6 +29,8 @@ impl Stores {
     pub(crate) async fn create_store(self: &Arc<Self>, node: NodeId) -> Result<(), NodeError> {
         let stores = Arc::clone(self);
         run_blocking(&self.platform, move |platform| {
+            // The node may crash before it switches, and then take another ID.
+            platform.mark_store_for_discard(node)?;
             let store = platform.open_store(node)?;
             store.sync()?;
             *stores.prepared.lock() = Some((node, store));
@@ -45,8 +47,7 @@ impl Stores {
         }
     }
 
-    /// Deletes the stores of this node's former node IDs: all but that of its current membership,
-    /// if it has one.
+    /// Deletes the stores that this node has given up, or has prepared and not used.
     pub(crate) async fn discard_former_stores(
         &self,
         identity: &NodeIdentity,

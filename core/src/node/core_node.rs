@@ -151,9 +151,7 @@ impl CoreNode {
     async fn resume(&self) -> Result<(), NodeError> {
         let stored = self.identity.get();
         let tasks = self.lifecycle.tasks();
-        if self.are_other_stores_left_over(&stored)? {
-            self.lifecycle.discard_old_stores().await?;
-        }
+        self.discard_leftover_stores(&stored).await?;
         if let Some(next) = init::initial_state(&self.context, &stored)? {
             self.identity
                 .update(|identity| identity.state = next)
@@ -188,33 +186,25 @@ impl CoreNode {
         Ok(())
     }
 
-    /// Whether an interrupted join, leave or recovery explains all stores but the identity's own.
-    /// Otherwise the identity may be the wrong one, and another store the only copy of the data.
-    fn are_other_stores_left_over(&self, stored: &NodeIdentity) -> Result<bool, DiskError> {
+    /// Deletes what an interrupted join, leave or recovery has left, and warns of any other store.
+    async fn discard_leftover_stores(&self, stored: &NodeIdentity) -> Result<(), DiskError> {
         let platform = &*self.context.platform;
         let is_store_missing = stored
             .store_owner()
             .is_some_and(|node| !platform.has_store(node));
+        // The identity may be the wrong one, and another store the only copy of the data.
         if stored.damage.is_some() || is_store_missing {
-            return Ok(false);
+            return Ok(());
         }
-        let has_given_up_stores = match &stored.state {
-            MembershipState::InCluster(membership) => membership.stage == MemberStage::Joining,
-            state => matches!(state, MembershipState::Removed { .. }),
-        };
-        if has_given_up_stores {
-            return Ok(true);
-        }
-        let unknown = find_unknown_store(platform, stored)?;
-        if let Some(owner) = unknown {
+        self.lifecycle.discard_old_stores().await?;
+        if let Some(owner) = find_unknown_store(platform, stored)? {
             tracing::warn!(
                 store = format!("raft-{owner}"),
-                "the data directory has a store that its identity file does not name; put back \
-                 the matching file or move the store away, because a rebuild, leave or recovery \
-                 deletes it"
+                "the data directory has a store that its identity file does not name, and that is \
+                 neither used nor deleted; put back the matching file, or move the store away"
             );
         }
-        Ok(unknown.is_none())
+        Ok(())
     }
 
     /// Waits for a fatal error and returns its message. Stays pending while the node is healthy.
