@@ -25,9 +25,11 @@ use quorate_model::ids::NodeId;
 use quorate_model::protocol::frame::{self, Format, FrameError};
 use quorate_replicant::ReplicantIdentity;
 use ring::rand::{SecureRandom, SystemRandom};
-use rustix::fs::{CWD, FallocateFlags, Mode, RenameFlags, fallocate, renameat_with};
+use rustix::fs::{CWD, FallocateFlags, Mode, OFlags, RenameFlags, fallocate, renameat_with};
 
 const PRIVATE_DIR_MODE: u32 = 0o700;
+/// Sticky, and writable by all users.
+const SHARED_DIR_MODE: u32 = 0o1002;
 const STORE_PREFIX: &str = "raft-";
 const DISCARD_MARK_PREFIX: &str = "discard-";
 pub(crate) const MESSAGE_LOG_DIR: &str = "messages";
@@ -59,6 +61,8 @@ pub(crate) enum DataDirError {
     Locked(PathBuf),
     #[error("data directory {path} is writable by other users (mode {mode:04o})")]
     WritableByOthers { path: PathBuf, mode: u32 },
+    #[error("{0} is a link that belongs to another user, so root does not follow it")]
+    ForeignLink(PathBuf),
     #[error("cannot use data directory {path}: {cause}")]
     Unusable { path: PathBuf, cause: io::Error },
 }
@@ -77,6 +81,7 @@ impl DataDir {
             path: path.to_owned(),
             cause,
         };
+        check_links(path)?;
         create_durably(path).map_err(unusable)?;
         let path = path.canonicalize().map_err(unusable)?;
         check_mode(&path)?;
@@ -473,6 +478,89 @@ pub(crate) fn belongs_to_another_user(metadata: &fs::Metadata) -> bool {
     owner != 0 && owner != rustix::process::geteuid().as_raw()
 }
 
+/// Fails if this process is root, and another user's link could redirect its writes to `directory`.
+/// The directory itself may belong to that user, as a container's volume does.
+pub(crate) fn check_links(directory: &Path) -> Result<(), DataDirError> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    let find = || -> io::Result<Option<PathBuf>> {
+        let directory = std::path::absolute(directory)?;
+        if let Some(link) = find_foreign_link_to(&directory)? {
+            return Ok(Some(link));
+        }
+        if !directory.is_dir() {
+            return Ok(None);
+        }
+        find_foreign_link_in(&directory, false)
+    };
+    match find() {
+        Ok(None) => Ok(()),
+        Ok(Some(link)) => Err(DataDirError::ForeignLink(link)),
+        Err(cause) => Err(DataDirError::Unusable {
+            path: directory.to_owned(),
+            cause,
+        }),
+    }
+}
+
+/// A link on the way to `path` by which another user leads to something that is not that user's.
+fn find_foreign_link_to(path: &Path) -> io::Result<Option<PathBuf>> {
+    // With a trailing slash, even `symlink_metadata` would follow a link.
+    let path: PathBuf = path.components().collect();
+    for link in path.ancestors().filter(|ancestor| ancestor.is_symlink()) {
+        let metadata = link.symlink_metadata()?;
+        // This fails on a loop of links, which bounds the recursion.
+        let target = link.metadata()?;
+        if belongs_to_another_user(&metadata) && target.uid() != metadata.uid() {
+            return Ok(Some(link.to_owned()));
+        }
+        let parent = link.parent().unwrap_or(link);
+        if let Some(found) = find_foreign_link_to(&parent.join(link.read_link()?))? {
+            return Ok(Some(found));
+        }
+    }
+    Ok(None)
+}
+
+/// Another user's link in `directory`, or anywhere in its stores. Other subdirectories may belong to
+/// other programs.
+fn find_foreign_link_in(directory: &Path, is_in_store: bool) -> io::Result<Option<PathBuf>> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let path = entry.path();
+        let file_type = entry.file_type()?;
+        if file_type.is_symlink() && belongs_to_another_user(&path.symlink_metadata()?) {
+            return Ok(Some(path));
+        }
+        let is_store = is_in_store
+            || entry
+                .file_name()
+                .to_string_lossy()
+                .starts_with(STORE_PREFIX);
+        if file_type.is_dir()
+            && is_store
+            && let Some(link) = find_foreign_link_in(&path, true)?
+        {
+            return Ok(Some(link));
+        }
+    }
+    Ok(None)
+}
+
+/// The owner of a directory on the way to `path` that any user could have created, because it is in
+/// one such as `/tmp`. `None` if there is no such directory of another user.
+pub(crate) fn foreign_owner_in_shared_dir(path: &Path) -> Option<u32> {
+    let path = std::path::absolute(path).ok()?;
+    let existing = path.ancestors().find_map(|dir| dir.canonicalize().ok())?;
+    existing.ancestors().find_map(|dir| {
+        let metadata = dir.metadata().ok()?;
+        let parent_mode = dir.parent()?.metadata().ok()?.mode();
+        let is_shared = parent_mode & SHARED_DIR_MODE == SHARED_DIR_MODE;
+        (is_shared && belongs_to_another_user(&metadata)).then_some(metadata.uid())
+    })
+}
+
 /// The user and group that own `path` or, if it does not exist, its closest existing ancestor.
 pub(crate) fn inherited_owner(path: &Path) -> Option<(u32, u32)> {
     let path = std::path::absolute(path).ok()?;
@@ -541,8 +629,10 @@ fn check_mode(path: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-fn private_file_options() -> OpenOptions {
+/// Does not follow a link, which the directory's owner can create after [`check_links`] has run.
+pub(crate) fn private_file_options() -> OpenOptions {
     let mut options = OpenOptions::new();
+    options.custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
     options.write(true).create(true).truncate(false).mode(0o600);
     options
 }
@@ -558,6 +648,7 @@ fn new_disk_error(operation: &'static str, path: &Path, cause: impl ToString) ->
 #[cfg(test)]
 mod tests {
     use std::assert_matches;
+    use std::os::unix::fs::symlink;
 
     use quorate_core::MembershipState;
     use quorate_model::cluster::node_name::NodeName;
@@ -700,6 +791,65 @@ mod tests {
         assert_eq!(owner(&temp_dir.path().join("new")), 1_000);
         assert_eq!(owner(temp_dir.path()), 0);
         assert_eq!(owner(&foreign), 0);
+    }
+
+    #[test]
+    fn link_that_appears_later_is_not_written_through() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(&temp_dir.path().join("data")).unwrap();
+        let victim = temp_dir.path().join("victim");
+        fs::write(&victim, b"intact").unwrap();
+        for name in ["identity.next", BALLAST_FILE] {
+            symlink(&victim, dir.path().join(name)).unwrap();
+        }
+        assert!(dir.save_identity(&identity(1).encode()).is_err());
+        assert!(dir.resize_ballast(0).is_err());
+        assert_eq!(fs::read(&victim).unwrap(), b"intact");
+    }
+
+    #[test]
+    fn root_uses_another_users_directory_but_not_that_users_links() {
+        // Only root can give files away.
+        if !rustix::process::geteuid().is_root() {
+            return;
+        }
+        let temp_dir = tempfile::tempdir().unwrap();
+        let base = temp_dir.path();
+        let volume = base.join("volume");
+        let store = volume.join("raft-0000000000000001");
+        fs::create_dir_all(&store).unwrap();
+        fs::set_permissions(&volume, fs::Permissions::from_mode(0o700)).unwrap();
+        change_owner(&volume, (1_000, 1_000)).unwrap();
+        let plant = |link: &Path, target: &Path| {
+            symlink(target, link).unwrap();
+            lchown(link, Some(1_000), None).unwrap();
+        };
+        let assert_refused = |path: &Path, planted: &Path| {
+            let result = DataDir::open(path);
+            assert_matches!(result, Err(DataDirError::ForeignLink(link)) if link == planted);
+        };
+
+        plant(&base.join("to-volume"), &volume);
+        DataDir::open(&base.join("to-volume")).unwrap();
+
+        let to_root = base.join("to-root");
+        plant(&to_root, base);
+        symlink("to-root", base.join("own")).unwrap();
+        for path in ["to-root/", "to-root/data", "own/data"] {
+            assert_refused(&base.join(path), &to_root);
+        }
+        assert!(!base.join("data").exists());
+
+        for link in [volume.join("dev.lock"), store.join("db")] {
+            plant(&link, Path::new("/missing"));
+            assert_refused(&volume, &link);
+            fs::remove_file(&link).unwrap();
+        }
+
+        let data = volume.join("data");
+        assert_eq!(foreign_owner_in_shared_dir(&data), None);
+        fs::set_permissions(base, fs::Permissions::from_mode(0o1777)).unwrap();
+        assert_eq!(foreign_owner_in_shared_dir(&data), Some(1_000));
     }
 
     #[test]

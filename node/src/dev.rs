@@ -33,6 +33,8 @@ use self::demo::Demo;
 use self::plan::{Plan, PlanError};
 use self::process::{COOKIE_FILE, NodeProcess, REPLICANT_SECRET_FILE, check_overrides};
 use self::report::{show_exit, show_warnings};
+use crate::admin::problems;
+use crate::data_dir::{check_links, private_file_options};
 use crate::platform::random;
 use crate::process::{Signals, block_on};
 use crate::terminal::{Failure, Output};
@@ -130,10 +132,12 @@ impl ClusterDir {
         };
         let io_error = |source| Problem::from(PlanError::io(dir, source));
         let dir = std::path::absolute(dir).map_err(io_error)?;
+        check_links(&dir).map_err(|error| problems::from_data_dir_error(&error))?;
         let mut builder = DirBuilder::new();
         let created = builder.recursive(true).mode(0o700).create(&dir);
         created.map_err(io_error)?;
-        let lock = File::create(dir.join(LOCK_FILE)).map_err(io_error)?;
+        let lock = private_file_options().open(dir.join(LOCK_FILE));
+        let lock = lock.map_err(io_error)?;
         match lock.try_lock() {
             Ok(()) => Ok(Self::Persistent { dir, _lock: lock }),
             Err(TryLockError::Error(source)) => Err(io_error(source).into()),

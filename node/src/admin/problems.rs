@@ -370,6 +370,11 @@ pub(crate) fn from_data_dir_error(error: &DataDirError) -> Problem {
                 path.display()
             ))
         }
+        DataDirError::ForeignLink(link) => Problem::new(Code::Configuration, error.to_string())
+            .with_hint(format!(
+                "run the command as that user; or, if you trust the link, run `chown -h root {}`",
+                link.display()
+            )),
         DataDirError::Unusable { .. } => Problem::new(Code::Configuration, error.to_string())
             .with_hint("set node.data_dir to a directory that this user can write to"),
     }

@@ -14,7 +14,8 @@ use tokio::process::{Child, Command};
 
 use super::log_tail::LogTail;
 use super::plan::{Plan, PlannedNode};
-use crate::data_dir::ADMIN_SOCKET_FILE;
+use crate::admin::problems;
+use crate::data_dir::{ADMIN_SOCKET_FILE, check_links};
 use crate::terminal::Failure;
 
 /// Name of the log file in a node's data directory.
@@ -46,6 +47,8 @@ impl NodeProcess {
         cluster_dir: &Path,
     ) -> Result<Self, Failure> {
         let dir = cluster_dir.join(&node.name);
+        // The log is opened there before the node makes this check.
+        check_links(&dir).map_err(|error| problems::from_data_dir_error(&error))?;
         let spawned = spawn(node, plan, cluster_dir, &dir);
         let (child, log) = spawned.map_err(|error| spawn_failure(node, &error.to_string()))?;
         let pid = child

@@ -45,7 +45,7 @@ pub(super) enum BackupCommand {
         /// Pause all sinks and sources, so that a trial leaves the original's servers alone
         #[arg(long)]
         pause_connectors: bool,
-        /// Do not ask for confirmation if the backup is partial
+        /// Do not ask for confirmation if the backup is partial, or the directory is another user's
         #[arg(long, short)]
         yes: bool,
         /// Print JSON

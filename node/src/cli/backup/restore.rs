@@ -16,7 +16,9 @@ use super::info::{BackupInfo, warn_of};
 use crate::admin::{problems, summary};
 use crate::cli::progress::{Meter, size};
 use crate::cli::prompt::ask;
-use crate::data_dir::{DataDir, inherited_owner, missing_parents, set_private_umask};
+use crate::data_dir::{
+    DataDir, foreign_owner_in_shared_dir, inherited_owner, missing_parents, set_private_umask,
+};
 use crate::platform::OsPlatform;
 use crate::terminal::{Failure, Output};
 
@@ -76,10 +78,21 @@ pub(super) fn restore(
     if info.is_partial && !yes {
         ask("Restore a partial backup?")?;
     }
+    let is_root = rustix::process::geteuid().is_root();
+    if is_root
+        && !yes
+        && let Some(user) = foreign_owner_in_shared_dir(dir)
+    {
+        ask(&format!(
+            "{} is controlled by user {user}, in a place that all users can write to. Let that user \
+             read the restored data?",
+            dir.display()
+        ))?;
+    }
     rewind()?;
     set_private_umask();
     // Root restores on behalf of the user that runs the node.
-    let owner = inherited_owner(dir).filter(|_| rustix::process::geteuid().is_root());
+    let owner = inherited_owner(dir).filter(|_| is_root);
     let new_parents = missing_parents(dir);
     let data_dir = DataDir::open(dir).map_err(|error| problems::from_data_dir_error(&error))?;
     // A restore opens no socket.
