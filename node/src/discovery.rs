@@ -36,6 +36,8 @@ pub(crate) struct Discovery {
     search: Search,
     /// The number of cores required to form a new cluster; `None` if this node only joins.
     bootstrap_expect: Option<u16>,
+    /// The name that `dns` looks up. It must have a record for every core, including this one.
+    dns_name: Option<String>,
     /// Gives access to the data directory, which stores whether discovery is enabled.
     platform: Arc<OsPlatform>,
     /// Whether the operator allows discovery; a copy of the setting in the data directory. The
@@ -55,8 +57,13 @@ impl Discovery {
         let is_enabled = platform.dir().is_discovery_enabled();
         // The search starts disabled; `track_membership` enables it.
         let search = Search::start(strategy, false, random_seed);
+        let dns_name = match &config.discovery {
+            quorate_conf::Discovery::Dns(dns) => Some(dns.name.clone()),
+            _ => None,
+        };
         Some(Arc::new(Self {
             search,
+            dns_name,
             bootstrap_expect: config.cluster.bootstrap_expect,
             platform: Arc::clone(platform),
             is_enabled: AtomicBool::new(is_enabled),
@@ -208,6 +215,14 @@ impl BootstrapDiscovery for Discovery {
     fn expected_cores(&self) -> Option<u16> {
         self.bootstrap_expect
             .filter(|_| !self.search.is_truncated())
+    }
+
+    fn empty_result_problem(&self) -> Option<String> {
+        let name = self.dns_name.as_ref()?;
+        Some(format!(
+            "{name} lists no core, not even this one, so a cluster may exist; correct \
+             cluster.dns.name or its records, or run `quorate node init` to form a new cluster"
+        ))
     }
 
     fn stores_claims(&self) -> bool {

@@ -220,8 +220,14 @@ impl Bootstrapper {
             });
             return IDLE_INTERVAL;
         };
+        // A core that needs no other's promise has only the lookup to show that it is the first.
+        let lookup_problem = if addresses.is_empty() && self.discovery.expected_cores() == Some(1) {
+            self.discovery.empty_result_problem()
+        } else {
+            None
+        };
         let probes = self.probe_all(addresses, None).await;
-        let action = self.decide(candidacy, &probes);
+        let action = self.decide(candidacy, &probes, lookup_problem);
         // The node may have joined or formed a cluster while the probes were in flight.
         if !matches!(self.identity.get().state, MembershipState::Bootstrapping(_)) {
             return IDLE_INTERVAL;
@@ -328,7 +334,13 @@ impl Bootstrapper {
     }
 
     /// Chooses the next action. `candidacy` is this node's state from before the probes were sent.
-    fn decide(&mut self, candidacy: Candidacy, probes: &[ProbeOutcome]) -> BootstrapAction {
+    /// A `lookup_problem` counts like an address that does not respond.
+    fn decide(
+        &mut self,
+        candidacy: Candidacy,
+        probes: &[ProbeOutcome],
+        lookup_problem: Option<String>,
+    ) -> BootstrapAction {
         let node = candidacy.node;
         let initial_promise = candidacy.promise;
         // Without an expected number of cores, `BootstrapState` only joins existing clusters.
@@ -365,7 +377,7 @@ impl Bootstrapper {
                 .iter()
                 .filter_map(|(_, result)| result.clone().ok())
                 .collect(),
-            failures: unreachable.collect(),
+            failures: unreachable.chain(lookup_problem).collect(),
         };
         let now_ms = self.started_at.elapsed().as_millis() as u64;
         match state.step(now_ms, promise.as_ref(), &round) {

@@ -35,6 +35,12 @@ pub trait BootstrapDiscovery: Send + Sync + 'static {
     /// clusters.
     fn expected_cores(&self) -> Option<u16>;
 
+    /// Why the lookup cannot have worked if it finds no address. `None` if a backend that works can
+    /// lack even this core's own.
+    fn empty_result_problem(&self) -> Option<String> {
+        None
+    }
+
     /// Whether the backend durably records the result of `claim`.
     fn stores_claims(&self) -> bool;
 

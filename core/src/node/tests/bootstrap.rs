@@ -33,6 +33,10 @@ impl BootstrapDiscovery for FakeDiscovery {
         self.expected_cores
     }
 
+    fn empty_result_problem(&self) -> Option<String> {
+        Some(String::from("no records"))
+    }
+
     fn stores_claims(&self) -> bool {
         self.claim_store.is_some()
     }
@@ -102,6 +106,20 @@ async fn start_all(machines: &[Arc<TestMachine>]) -> Vec<Node> {
         nodes.push(machine.start().await);
     }
     nodes
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lone_core_forms_a_cluster_only_once_the_lookup_works() {
+    let machines = create_machines(1);
+    let discovery = Arc::new(fake_discovery(&[], Some(1)));
+    machines[0].set_discovery(Arc::clone(&discovery) as _);
+    let nodes = start_all(&machines).await;
+    wait_for_reason(&nodes[0], "no records").await;
+
+    let own_record = vec![machines[0].address()];
+    discovery.addresses.send_replace(Some(own_record));
+    wait_for_one_cluster(&nodes).await;
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
