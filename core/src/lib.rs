@@ -115,7 +115,7 @@ pub use raft::supervisor::CoreFailure;
 pub use raft::types::{Outcomes, TypeConfig};
 pub use runtime::{RaftRuntime, TaskContext, random_u64, set_context_provider, spawn};
 pub use scrub::discard::{DiscardError, DiscardMode};
-pub use scrub::status::{ScrubStatus, Unrepaired};
+pub use scrub::status::{Mismatch, ScrubStatus, Unrepaired};
 pub use state::core::Core;
 pub use state::observer::{ApplyObserver, NoObserver};
 pub use threads::Threads;

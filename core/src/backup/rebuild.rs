@@ -170,7 +170,8 @@ pub(crate) fn write_stores(
             Ok(seeder.append(encode_entry(plan, sequence, Compaction { from, kept }))?)
         };
         let copied_end = reader.read_shard(shard, &mut write)?;
-        let seen_end = copied_end.max(state.highest_cursor(shard)).min(MAX_OFFSET);
+        let highest_cursor = state.sessions_snapshot().highest_cursor(shard);
+        let seen_end = copied_end.max(highest_cursor).min(MAX_OFFSET);
         let closed_at = state.view().shard_map().and_then(|map| map.end_of(shard));
         // Sessions and replicants may have read messages that the copy lacks, and would skip any
         // new ones with the same offsets. A closed shard gets none.

@@ -367,6 +367,7 @@ impl ActiveMember {
             changed: peer_sync.subscribe(),
             watermark: watermark.clone(),
             tasks: tasks.clone(),
+            is_only_core: membership.stage == MemberStage::Member && membership.peers.is_empty(),
         };
         let shard_damage = Arc::new(SetOnce::new());
         let damage_slot = Arc::clone(&shard_damage);

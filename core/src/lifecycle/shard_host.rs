@@ -26,6 +26,7 @@ use crate::message_log::{Shard, leader_balance, objects, tail};
 use crate::raft::membership::{FormError, form};
 use crate::raft::replica::StartError;
 use crate::raft::supervisor::CoreFailure;
+use crate::scrub::cross_check;
 use crate::scrub::repair::ShardRepair;
 use crate::scrub::status::Scrub;
 use crate::state::core::Core;
@@ -83,6 +84,9 @@ pub(crate) struct ShardHost {
     pub(crate) changed: watch::Receiver<u64>,
     pub(crate) watermark: watch::Receiver<Revision>,
     pub(crate) tasks: TaskGroup,
+    /// Whether this incarnation has started on the stores of a cluster's only core, which no other
+    /// replica brings up to date.
+    pub(crate) is_only_core: bool,
 }
 
 /// Each open shard with the sender whose drop ends its tasks.
@@ -263,6 +267,10 @@ impl ShardHost {
         } else {
             tasks.push(fetch::commit_cursors(self.core().clone(), shard.clone()).boxed());
             tasks.push(tail::wake_readers(self.core().clone(), shard.clone()).boxed());
+        }
+        if self.is_only_core {
+            let scrub = Arc::clone(&self.scrub);
+            tasks.push(cross_check::run(scrub, self.core().clone(), shard.clone()).boxed());
         }
         for task in tasks {
             let mut stopped = stop.subscribe();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use quorate_model::ids::{NodeId, Timestamp};
+use quorate_model::ids::{NodeId, Offset, Revision, Timestamp};
 use quorate_raft_store::types::LogId;
 use tokio::sync::Notify;
 
@@ -32,6 +32,7 @@ pub struct ScrubStatus {
     pub damaged_files: Vec<String>,
     /// By shard, the entries whose repair has failed so far.
     pub unrepaired: BTreeMap<u8, Unrepaired>,
+    pub mismatch: Option<Mismatch>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -43,6 +44,26 @@ pub struct Unrepaired {
     pub is_stalled: bool,
     /// `None` if this replica cannot tell.
     pub messages: Option<LostMessages>,
+}
+
+/// Evidence that a shard and the cluster state are of different ages.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Mismatch {
+    #[error(
+        "shard {shard} is older than the cluster state: it ends at offset {end}, but a cursor is \
+         at {cursor}"
+    )]
+    Cursor {
+        shard: u8,
+        end: Offset,
+        cursor: Offset,
+    },
+    #[error(
+        "the cluster state is older than shard {shard}, which has messages of revision {routed_at}"
+    )]
+    Revision { shard: u8, routed_at: Revision },
+    #[error("the cluster state is older than shard {shard}, which has an unknown stream or queue")]
+    Object { shard: u8 },
 }
 
 impl Scrub {

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use crate::admin::AuditRecord;
 use crate::cluster::alarm::LogAlarm;
 use crate::cluster::member::Member;
-use crate::ids::{Epoch, Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Timestamp};
+use crate::ids::{Epoch, Incarnation, NodeId, ObjectId, Origin, Revision, Timestamp};
 use crate::object::connector::ConnectorStates;
 use crate::object::{CatalogChange, Object, ObjectShard};
 use crate::state::apply::transaction::Transaction;
@@ -153,20 +153,6 @@ impl ClusterState {
     pub fn adopt_partitions(&mut self, missed: &[(ObjectId, ObjectShard)]) {
         let since = self.progress.revision;
         self.view.tables.catalog.adopt(missed, since);
-    }
-
-    /// The furthest offset in `shard` that any session or group has reached.
-    pub fn highest_cursor(&self, shard: u8) -> Offset {
-        let rows = &self.core.rows;
-        let sessions = self
-            .core
-            .client_table()
-            .iter()
-            .filter_map(|client| client.session);
-        let positions = sessions.map(|session| rows.reactor_cursors.position(&session, shard));
-        let groups = rows.groups.iter();
-        let group_positions = groups.map(|(_, group)| group.cursors.next(shard));
-        positions.chain(group_positions).max().unwrap_or_default()
     }
 
     pub fn rebuild(mut self, plan: &Rebuild) -> Result<StateSnapshot, RestoreError> {

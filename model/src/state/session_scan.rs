@@ -400,6 +400,15 @@ impl SessionsSnapshot {
         })
     }
 
+    /// The furthest offset in `shard` that any session or group has reached.
+    pub fn highest_cursor(&self, shard: u8) -> Offset {
+        let sessions = self.clients.iter().filter_map(|client| client.session);
+        let positions = sessions.map(|session| self.reactor_cursors.position(&session, shard));
+        let groups = self.groups.iter();
+        let group_positions = groups.map(|(_, group)| group.cursors.next(shard));
+        positions.chain(group_positions).max().unwrap_or_default()
+    }
+
     /// The groups and sessions that read `filter` from the log, with their positions in `shard`.
     pub fn readers<'a>(
         &'a self,

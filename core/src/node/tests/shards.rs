@@ -13,7 +13,9 @@ use quorate_model::message_log::{
     StoredMessage, UnreleasedId, Urgency,
 };
 use quorate_model::protocol::wire;
-use quorate_model::state::command::Request;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::{Cursor, SessionRequest};
+use quorate_model::state::command::{Command, Request};
 use tokio::runtime::Handle;
 
 use super::support::*;
@@ -21,7 +23,8 @@ use crate::membership::reconciler;
 use crate::message_log::retention::backpressure;
 use crate::message_log::{EntryRange, Shard};
 use crate::metrics::Role;
-use crate::{DiskState, MemberStage};
+use crate::scrub::cross_check::find_mismatch;
+use crate::{DiskState, MemberStage, Mismatch};
 
 /// Two session shards, and two object shards.
 const SHARD_COUNT: usize = 4;
@@ -625,4 +628,57 @@ async fn appends_of_a_follower_wait_until_an_overfull_shard_is_trimmed() {
     replicas.sort_by_cached_key(|node| node.open_shards()[0].replica.leader_term());
     check_backpressure(&replicas, replicas[0], replicas[2]).await;
     stop_all(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_core_notices_stores_of_different_ages() {
+    let machine = TestMachine::new("c1");
+    let node = start_single_node(&machine).await;
+    wait_until_settled(&[&node]).await;
+    let is_formed = || machine.stored_membership().stage == MemberStage::Member;
+    wait_until("the cluster is formed", is_formed).await;
+    let core = node.core().unwrap();
+    let shard = first_shard(&node).await;
+    let append_at = |revision| {
+        let mut command = append_command(&["a"]);
+        if let ShardCommand::Append { view_revision, .. } = &mut command {
+            *view_revision = revision;
+        }
+        command
+    };
+    let session_at = |name: &str, next| Command::ClaimSession {
+        client: ClientId::new(name).unwrap(),
+        request: SessionRequest {
+            cursors: vec![Cursor {
+                shard: shard.number,
+                next,
+                sent: next,
+                received: Vec::new(),
+                unconfirmed: Vec::new(),
+            }],
+            ..SessionRequest::new(None, 3_600)
+        },
+    };
+
+    let revision = core.read(|_| ()).await.unwrap().revision;
+    commit(&shard, append_at(revision)).await;
+    let end = shard.end_offset();
+    core.propose(session_at("current", end)).await.unwrap();
+    assert_eq!(find_mismatch(&core, &shard).await.unwrap(), None);
+
+    core.propose(session_at("ahead", end.next())).await.unwrap();
+    let found = find_mismatch(&core, &shard).await.unwrap();
+    assert_matches!(found, Some(Mismatch::Cursor { .. }));
+
+    commit(&shard, append_at(Revision::new(1 << 40))).await;
+    node.shutdown().await;
+    let node = machine.start().await;
+    let is_noticed = || {
+        matches!(
+            node.scrub_status().mismatch,
+            Some(Mismatch::Revision { .. })
+        )
+    };
+    wait_until("the restarted core notices", is_noticed).await;
+    node.shutdown().await;
 }

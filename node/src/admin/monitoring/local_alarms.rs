@@ -174,6 +174,18 @@ pub(super) fn duplicate_cluster(node: &LocalNode) -> Option<Alarm> {
     ))
 }
 
+pub(super) fn mismatched_stores(node: &LocalNode) -> Option<Alarm> {
+    let mismatch = node.core().ok()?.scrub_status().mismatch?;
+    Some(alarm(
+        "stores_mismatched",
+        Critical,
+        format!("The data directory mixes copies of different ages: {mismatch}"),
+        "Sessions can miss new messages, and a new stream can get those of a forgotten one. Stop \
+         the core, run `quorate backup create FILE --from DIR` on its data directory, and restore \
+         that backup.",
+    ))
+}
+
 pub(super) fn connections(broker: &BrokerAdmin) -> Vec<Alarm> {
     let mut alarms = Vec::new();
     let descriptors = &broker.metrics().descriptors;

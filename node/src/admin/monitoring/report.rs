@@ -159,6 +159,7 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
     alarms.extend(local_alarms::latency(&node.cluster));
     alarms.extend(local_alarms::stale_address(&node.live_config.get()));
     alarms.extend(local_alarms::duplicate_cluster(node));
+    alarms.extend(local_alarms::mismatched_stores(node));
     alarms.extend(broker.into_iter().flat_map(local_alarms::connections));
     alarms.extend(broker.into_iter().flat_map(local_alarms::scans));
     if let Some(broker) = broker {
