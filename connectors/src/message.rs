@@ -536,6 +536,31 @@ mod tests {
     }
 
     #[test]
+    fn template_cannot_multiply_the_outputs_of_a_message() {
+        let rule = parse_rule(r##"FOREACH payload DO pad('', item) AS x FROM "#""##).unwrap();
+        let schemas = Schemas::default();
+        let count_rendered = |payload: &str, repeats: usize| {
+            let template = Template::parse(&"${x}".repeat(repeats), &["x"], Escape::Body).unwrap();
+            let message = message("t", payload);
+            let fields = message.fields("node", false);
+            let now = Timestamp::default();
+            let outputs = message.evaluate(&rule, &fields, now, &schemas, Context::default());
+            let outputs = outputs.unwrap();
+            let rendered = outputs.iter().filter(|output| {
+                let element = Some(output.index);
+                let text = message.render(&template, Some(&rule), element, &output.value, &fields);
+                text.is_ok()
+            });
+            rendered.count()
+        };
+        let even = format!("[{}1000]", "1000,".repeat(99));
+        assert_eq!(count_rendered(&even, 5), 100);
+        assert_eq!(count_rendered(&even, 50), 0);
+        let uneven = format!("[{}50000]", "1000,".repeat(99));
+        assert_eq!(count_rendered(&uneven, 2), 100);
+    }
+
+    #[test]
     fn outputs_share_what_a_template_takes_from_their_message() {
         let text = "${payload.a}/${payload.b}/${id}";
         let template = Template::parse(text, FIELDS, Escape::None).unwrap();
