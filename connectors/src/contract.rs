@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use quorate_model::ids::Offset;
 use quorate_model::object::ObjectKind;
 use quorate_model::retained::QoS;
-use quorate_rules::{EvalError, Rule, Template, Value};
+use quorate_rules::{EvalError, Rule, Template, Value, batch_budget};
 use tokio::time::Instant;
 
 use crate::message::Message;
@@ -23,6 +23,8 @@ use crate::settings::{
 
 /// The user property or header that carries a message's stable ID.
 pub(crate) const MESSAGE_ID: &str = "message-id";
+/// A request takes no further delivery once it has this many encoded bytes.
+const MAX_REQUEST_BYTES: usize = 8 << 20;
 
 /// The client of a sink's target. It lasts as long as the worker, and opens or replaces its
 /// connections as requests need them.
@@ -36,9 +38,9 @@ pub trait Sink: Send + Sync {
     /// Makes one *request*, whose deliveries are all of one edition. Requests run concurrently, but
     /// never two with messages of the same publisher. The worker drops the future at its timeout.
     ///
-    /// The result applies to every delivery that this has not settled: `Ok` means delivered. The
-    /// target must not accept a message while an earlier one of its publisher can still fail
-    /// temporarily.
+    /// The result applies to every delivery that this has not settled or postponed: `Ok` means
+    /// delivered. The target must not accept a message while an earlier one of its publisher can
+    /// still fail temporarily.
     fn send<'a>(&'a self, request: &'a [&'a Delivery<'a>]) -> Sending<'a>;
 
     /// Whether a rejection can mean that the target denies access to this node's address.
@@ -292,6 +294,15 @@ pub struct Delivery<'a> {
     /// The end of its Message Expiry Interval.
     pub(crate) expires: Option<Instant>,
     pub(crate) outcome: OnceLock<Outcome>,
+    /// Set by the sink, and cleared when the request has ended.
+    pub(crate) postponement: OnceLock<Postponement>,
+}
+
+/// Why a sink has left a delivery to a later request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Postponement {
+    /// The request has reached its size.
+    NoRoom,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -340,6 +351,32 @@ impl<'a> Delivery<'a> {
         self.outcome.get().is_some()
     }
 
+    /// Never for the first delivery of a request. The publisher's later ones must be postponed too.
+    pub(crate) fn postpone(&self, reason: Postponement) {
+        let result = self.postponement.set(reason);
+        assert!(
+            result.is_ok(),
+            "message {} was postponed twice",
+            self.message.id
+        );
+    }
+
+    pub(crate) fn is_postponed(&self) -> bool {
+        self.postponement.get().is_some()
+    }
+
+    /// `bytes` is the size of all that has been encoded for this delivery. It may exceed that of a
+    /// request only within the message's budget.
+    pub(crate) fn check_size(&self, bytes: usize) -> Result<(), Outcome> {
+        if bytes > MAX_REQUEST_BYTES && bytes > batch_budget(&self.fields) {
+            return Err(Outcome::Invalid(format!(
+                "the encoded output has at least {bytes} bytes, which exceeds the message's budget; \
+                 select or insert less"
+            )));
+        }
+        Ok(())
+    }
+
     pub(crate) fn render(&self, template: &Template) -> Result<Vec<u8>, Outcome> {
         let message = self.message;
         let output = self.output();
@@ -366,16 +403,33 @@ impl<'a> Delivery<'a> {
 pub(crate) type Encoded<'a, T> = (&'a Delivery<'a>, T);
 
 /// Encodes the deliveries, and settles those for which `encode` returns an outcome instead.
+/// Postpones those for which the request has no room.
 pub(crate) fn encode_all<'a, T>(
     batch: &[&'a Delivery<'a>],
     mut encode: impl FnMut(&'a Delivery<'a>) -> Result<T, Outcome>,
+    size: impl Fn(&T) -> usize,
 ) -> Vec<Encoded<'a, T>> {
     let mut encoded = Vec::with_capacity(batch.len());
+    let mut request_bytes = 0;
     for delivery in batch {
-        match encode(delivery) {
-            Ok(item) => encoded.push((*delivery, item)),
-            Err(outcome) => delivery.settle(outcome),
+        if request_bytes >= MAX_REQUEST_BYTES {
+            delivery.postpone(Postponement::NoRoom);
+            continue;
         }
+        let item = match encode(delivery) {
+            Ok(item) => item,
+            Err(outcome) => {
+                delivery.settle(outcome);
+                continue;
+            }
+        };
+        let bytes = size(&item);
+        if let Err(outcome) = delivery.check_size(bytes) {
+            delivery.settle(outcome);
+            continue;
+        }
+        request_bytes += bytes;
+        encoded.push((*delivery, item));
     }
     encoded
 }

@@ -214,6 +214,11 @@ fn batch_limit(input_bytes: usize) -> usize {
     usual_limit(input_bytes).saturating_add(extra.min(MAX_BATCH_BYTES))
 }
 
+/// The budget of a rule with `FOREACH` or a decoder, for an uncompressed `input`.
+pub fn batch_budget(input: &Value<'_>) -> usize {
+    Budget::for_batch(input).remaining()
+}
+
 /// Estimates the memory that `value` occupies, as if it borrowed nothing.
 pub fn memory_bytes(value: &Value<'_>) -> usize {
     size(value, NODE_BYTES)

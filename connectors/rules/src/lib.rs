@@ -29,7 +29,7 @@ mod template;
 mod tests;
 mod value;
 
-pub use budget::memory_bytes;
+pub use budget::{batch_budget, memory_bytes};
 pub use datetime::UnixTime;
 pub use error::{EvalError, SyntaxError};
 pub use escape::Escape;

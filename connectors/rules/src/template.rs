@@ -1,5 +1,6 @@
 //! Text with `${...}` placeholders.
 
+use std::cell::LazyCell;
 use std::{mem, ptr};
 
 use winnow::Parser;
@@ -7,7 +8,7 @@ use winnow::ascii::dec_int;
 use winnow::combinator::{alt, delimited, preceded};
 use winnow::token::take_till;
 
-use crate::budget::Budget;
+use crate::budget::{Budget, batch_budget, memory_bytes};
 use crate::error::{EvalError, EvalResult, SyntaxError, quote, unknown_field};
 use crate::escape::{Encoding, Escape, STAND_IN};
 use crate::lexer::{check_length, quoted, unquote};
@@ -16,6 +17,9 @@ use crate::value::Value;
 
 /// However many outputs a message has, a template may take this much from it for each.
 const FREE_REPEATED_BYTES: usize = 1_024;
+/// Beyond its part of the message's budget, a result may have this many times its own output, which
+/// the rule has paid for. One large element thus fits among many small ones.
+const OUTPUT_FACTOR: usize = 2;
 
 /// Text in which `${a.b}` stands for an escaped value, and `${raw(a.b)}` for the value as it is.
 /// In a URL's path, `${path(a.b)}` stands for an escaped value that may contain slashes.
@@ -70,7 +74,7 @@ impl RenderCache {
     /// For the outputs that `FOREACH` has made of `input`. Together, they may repeat as much of it
     /// as the rule could have. Each has an equal part, so no result depends on the earlier ones.
     pub fn for_outputs(input: &Value<'_>, outputs: usize) -> Self {
-        let part = Budget::for_batch(input).remaining() / outputs.max(1);
+        let part = batch_budget(input) / outputs.max(1);
         Self {
             values: Vec::new(),
             max_repeated_bytes: part.saturating_add(FREE_REPEATED_BYTES),
@@ -190,13 +194,25 @@ impl Template {
             repeated_bytes: 0,
             out: Vec::new(),
         };
+        let part = cache.as_deref().map(RenderCache::max_repeated_bytes);
+        let limit = LazyCell::new(|| max_inserted_bytes(scopes, part));
+        let mut literal_bytes = 0;
         for placeholder in &self.placeholders {
+            literal_bytes += placeholder.prefix.len();
             renderer
                 .out
                 .extend_from_slice(placeholder.prefix.as_bytes());
             renderer
                 .write_first(scopes, placeholder, cache.as_deref_mut())
                 .map_err(|error| error.within(&placeholder.name))?;
+            let inserted_bytes = renderer.out.len() - literal_bytes;
+            if inserted_bytes > FREE_REPEATED_BYTES && inserted_bytes > *limit {
+                return Err(EvalError::new(format!(
+                    "the message's budget allows only {} bytes of values for this output; insert \
+                     less",
+                    *limit
+                )));
+            }
         }
         renderer.out.extend_from_slice(self.suffix.as_bytes());
         Ok(renderer.out)
@@ -217,6 +233,16 @@ impl Template {
         }
         scopes.first()?.get(field).as_bytes()
     }
+}
+
+/// The first scope is an output, and the last its message. `part` is what the output gets of the
+/// message's budget, unless it is the only one.
+fn max_inserted_bytes(scopes: &[&Value<'_>], part: Option<usize>) -> usize {
+    let (Some(output), Some(input)) = (scopes.first(), scopes.last()) else {
+        return 0;
+    };
+    let part = part.unwrap_or_else(|| Budget::new(&[*input]).remaining());
+    part.saturating_add(OUTPUT_FACTOR * memory_bytes(output))
 }
 
 struct Renderer<'v> {

@@ -209,13 +209,19 @@ impl Format {
     }
 
     /// A request with its URL and headers.
-    fn head(&self, delivery: &Delivery<'_>) -> Result<Request<Bytes>, Outcome> {
+    fn head(&self, delivery: &Delivery<'_>, body_bytes: usize) -> Result<Request<Bytes>, Outcome> {
         let mut request = Request::new(Bytes::new());
         let uri = Uri::try_from(delivery.render(&self.path_and_query)?);
         *request.uri_mut() = uri.map_err(|error| Outcome::Invalid(format!("URL: {error}")))?;
         let headers = request.headers_mut();
+        let mut bytes = body_bytes;
         for (name, template) in &self.headers {
-            let value = HeaderValue::try_from(delivery.render(template)?);
+            let value = delivery.render(template)?;
+            if template.as_literal().is_none() {
+                bytes += value.len();
+                delivery.check_size(bytes)?;
+            }
+            let value = HeaderValue::try_from(value);
             let value = value.map_err(|error| Outcome::Invalid(format!("{name}: {error}")))?;
             headers.append(name, value);
         }
@@ -403,12 +409,12 @@ impl HttpSink {
         &self,
         batch: &[&'a Delivery<'a>],
     ) -> Result<Option<Request<Bytes>>, Unavailable> {
-        let messages = encode_all(batch, |delivery| self.encode(delivery));
-        let Some((first, _)) = messages.first() else {
+        let messages = encode_all(batch, |delivery| self.encode(delivery), Vec::len);
+        let Some((first, first_body)) = messages.first() else {
             return Ok(None);
         };
         let format = &self.formats[first.edition];
-        let mut request = match format.head(first) {
+        let mut request = match format.head(first, first_body.len()) {
             Ok(request) => request,
             Err(outcome) => {
                 assert_eq!(messages.len(), 1, "a batch's head is constant and valid");
@@ -541,14 +547,98 @@ fn requested_pause(headers: &HeaderMap) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::{Arc, OnceLock};
+
+    use quorate_model::ids::{Offset, Timestamp};
+    use quorate_model::message_log::{Author, Record};
     use quorate_model::object::{ConnectorSpec, Options};
+    use quorate_model::retained::QoS;
+    use quorate_model::stable_hash::ClientHash;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::message::Message;
+    use crate::message_id::MessageId;
     use crate::settings::Context;
     use crate::sockets::Sockets;
     use crate::tenancy::Tenancy;
+
+    fn message(publisher: u64, payload: &str) -> Message<'_> {
+        let record = Record {
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            publisher: Some(ClientHash(publisher)),
+            expires: None,
+            author: Author::default(),
+            delay: None,
+            properties: &[],
+            payload: payload.as_bytes(),
+        };
+        let time = Timestamp::default();
+        Message::new(MessageId::new(time, 0, 0), "acme".into(), "t", record, time)
+    }
+
+    /// Returns the body of a batch, and the indexes of the postponed messages. Each message's output
+    /// is `output`, or else its fields.
+    fn batch(
+        template: &str,
+        messages: &[Message<'_>],
+        output: Option<&str>,
+    ) -> (Bytes, Vec<usize>) {
+        let mut spec = ConnectorSpec {
+            url: String::from("http://server.test/hook"),
+            ..ConnectorSpec::default()
+        };
+        spec.options.set("batch_size", "100");
+        spec.options.set("body", template);
+        spec.options.set("escape", "true");
+        let settings = Settings::new(&spec, &Options::default(), &[], Context::offline()).unwrap();
+        let sink = HttpSink::new(&settings).unwrap();
+        let mut deliveries = Vec::new();
+        for message in messages {
+            deliveries.push(Delivery {
+                message,
+                offset: Offset::default(),
+                element: None,
+                edition: settings.current_edition(),
+                rule: None,
+                fields: Arc::new(message.fields("node", false)),
+                selected: output.map(|text| Value::Object(vec![("payload".into(), text.into())])),
+                is_clear: false,
+                expires: None,
+                outcome: OnceLock::new(),
+                postponement: OnceLock::new(),
+            });
+        }
+        let borrowed: Vec<&Delivery<'_>> = deliveries.iter().collect();
+        let request = sink.request(&borrowed).unwrap();
+        let postponed = (0..deliveries.len()).filter(|index| deliveries[*index].is_postponed());
+        let postponed: Vec<usize> = postponed.collect();
+        (
+            request.map(Request::into_body).unwrap_or_default(),
+            postponed,
+        )
+    }
+
+    #[test]
+    fn batch_ends_at_its_encoded_size() {
+        let payload = "x".repeat(100_000);
+        let messages = [1, 2, 3, 4, 5].map(|publisher| message(publisher, &payload));
+        let (body, postponed) = batch(&"${raw(payload)}".repeat(30), &messages, None);
+        assert_eq!(body.len(), 3 * 3_000_000 + 2);
+        assert_eq!(postponed, [3, 4]);
+    }
+
+    #[test]
+    fn only_a_large_message_can_exceed_the_size_of_a_request() {
+        let large = "x".repeat(9 << 20);
+        let (body, _) = batch("${raw(payload)}", &[message(1, &large)], None);
+        assert_eq!(body.len(), large.len());
+        let (body, postponed) = batch("${raw(payload)}", &[message(1, "1")], Some(&large));
+        assert!(body.is_empty());
+        assert!(postponed.is_empty());
+    }
 
     #[tokio::test]
     async fn long_objection_of_influxdb_still_blames_the_point() {

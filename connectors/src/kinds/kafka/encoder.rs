@@ -102,19 +102,25 @@ impl Encoder {
         if self.spans_tenants {
             headers.insert(TENANT_PROPERTY.into(), message.tenant.as_bytes().to_vec());
         }
+        let mut header_bytes = 0;
         for (name, template) in &self.headers {
-            headers.insert(name.clone(), delivery.render(template)?);
+            let value = delivery.render(template)?;
+            header_bytes += value.len();
+            delivery.check_size(header_bytes)?;
+            headers.insert(name.clone(), value);
         }
         let value = match &self.value {
             Some(template) => delivery.render(template)?,
             None => delivery.json(),
         };
-        Ok(Record {
+        let record = Record {
             key: delivery.render(&self.key)?,
             value,
             headers,
             timestamp_ms: message.received_ms as i64,
-        })
+        };
+        delivery.check_size(record.size())?;
+        Ok(record)
     }
 
     /// The user properties and the extended trail. Fails if the loop guard excludes the message.

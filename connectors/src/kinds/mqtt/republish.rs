@@ -157,10 +157,14 @@ impl Sink for RepublishSink<'_> {
                 return Err(Unavailable::new("this node has no broker").into());
             };
             let principal = context.sink_principal();
-            let mut encoded = encode_all(request, |delivery| {
-                let incoming = self.encode(delivery)?;
-                Ok((incoming, attribute(&principal, delivery.message)?))
-            });
+            let mut encoded = encode_all(
+                request,
+                |delivery| {
+                    let incoming = self.encode(delivery)?;
+                    Ok((incoming, attribute(&principal, delivery.message)?))
+                },
+                |(incoming, _)| size_of_message(incoming),
+            );
             let mut publisher = Publisher::new(&**broker, principal);
             let mut refusal = None;
             let mut done = 0;
@@ -183,6 +187,13 @@ impl Sink for RepublishSink<'_> {
             refusal.map_or(Ok(()), Err)
         })
     }
+}
+
+fn size_of_message(incoming: &Incoming) -> usize {
+    let Incoming::Message(message) = incoming else {
+        return 0;
+    };
+    message.topic.len() + message.properties.len() + message.payload.len()
 }
 
 impl RepublishSink<'_> {

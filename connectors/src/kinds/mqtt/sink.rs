@@ -167,9 +167,13 @@ impl MqttSink<'_> {
             takes_origin: peer.cluster_version >= Some(ORIGIN_SINCE_VERSION),
             keeps_retain: self.bridge.keeps_retain,
         };
-        let encoded = encode_all(request, |delivery| {
-            self.shapes[delivery.edition].encode(delivery, destination)
-        });
+        let encoded = encode_all(
+            request,
+            |delivery| self.shapes[delivery.edition].encode(delivery, destination),
+            |message: &Outgoing| {
+                message.topic.len() + message.properties.len() + message.payload.len()
+            },
+        );
         if encoded.is_empty() {
             return Ok(());
         }

@@ -209,7 +209,11 @@ impl Table<'_> {
             Some(plan) => plan,
             None => self.prepare(connection).await?,
         };
-        let mut rows = encode_all(request, |delivery| cells(&plan.columns, delivery));
+        let mut rows = encode_all(
+            request,
+            |delivery| cells(&plan.columns, delivery),
+            |row| row.iter().flatten().map(|cell| cell.len()).sum(),
+        );
         if rows.is_empty() {
             return Ok(());
         }

@@ -4,6 +4,7 @@
 //! that obey its limits, and a message is evaluated only once a chunk has room for it. A message
 //! remembers which of its outputs the target has accepted, so that its retries make progress.
 //! It also continues there if an attempt has used up its *turn*, and returns it to the scheduler.
+//! Only the sink knows the encoded size of a chunk. It *postpones* what does not fit to the next.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -123,6 +124,7 @@ impl<'a> Evaluator<'a> {
             is_clear,
             expires: message.record.expires.map(to_instant),
             outcome: OnceLock::new(),
+            postponement: OnceLock::new(),
         };
         let Some(rule) = &settings.rule else {
             return Ok(VecDeque::from([delivery(None, None)]));
@@ -312,9 +314,10 @@ impl<'m> Attempt<'m> {
         let mut rejected_chunks = 0;
         let mut elapsed = Duration::ZERO;
         let mut may_end_turn = false;
+        let mut takes_turns = fans_out;
         loop {
             let is_turn_over = elapsed >= TURN || self.sent >= plan.per_turn;
-            if fans_out && may_end_turn && is_turn_over && self.has_unsent() {
+            if takes_turns && may_end_turn && is_turn_over && self.has_unsent() {
                 return None;
             }
             // Otherwise the scheduler has applied the limits.
@@ -357,6 +360,15 @@ impl<'m> Attempt<'m> {
             let error = exchange(sink, &chunk, limit).await;
             elapsed += started.elapsed();
             may_end_turn = error.is_none();
+            let postponed = chunk.iter().filter(|(_, delivery)| delivery.is_postponed());
+            let postponed = postponed.count();
+            if postponed > 0 {
+                assert!(postponed < size, "the sink has postponed a whole request");
+                takes_turns = true;
+                self.sent -= postponed;
+                // Otherwise each chunk would reserve the rate for outputs that it does not send.
+                max_outputs = size - postponed;
+            }
             let Some(mut error) = error else {
                 self.settle(chunk);
                 if !plan.seeks_failing_output || self.tallies[0].has_progressed {
@@ -366,7 +378,7 @@ impl<'m> Attempt<'m> {
             };
             if error.fault == Fault::Full {
                 for (index, delivery) in &chunk {
-                    if !delivery.is_settled() {
+                    if !delivery.is_settled() && !delivery.is_postponed() {
                         self.refused.insert(self.messages[*index].lane);
                     }
                 }
@@ -508,9 +520,10 @@ impl<'m> Attempt<'m> {
                 self.tallies[*index].record(delivery.element, outcome.clone());
             }
         }
-        while let Some((index, delivery)) = chunk.pop() {
+        while let Some((index, mut delivery)) = chunk.pop() {
             let queue = &mut self.queues[index];
             if !delivery.is_settled() {
+                delivery.postponement.take();
                 queue.push_front(delivery);
             } else if queue.is_empty() {
                 queue.shrink_to_fit();
@@ -519,7 +532,7 @@ impl<'m> Attempt<'m> {
     }
 }
 
-/// Settles every delivery, unless it returns an error.
+/// Settles every delivery that the sink has not postponed, unless it returns an error.
 async fn exchange(sink: &dyn Sink, chunk: &Chunk<'_>, limit: Duration) -> Option<SendError> {
     let request: Vec<&Delivery<'_>> = chunk.iter().map(|(_, delivery)| delivery).collect();
     let error = match timeout(limit, sink.send(&request)).await {
@@ -533,6 +546,7 @@ async fn exchange(sink: &dyn Sink, chunk: &Chunk<'_>, limit: Duration) -> Option
     for delivery in request {
         if let Some(outcome) = &of_request
             && !delivery.is_settled()
+            && !delivery.is_postponed()
         {
             delivery.settle(outcome.clone());
         }

@@ -21,7 +21,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Births, SinkReader, Turns};
-use crate::contract::{Attempt, Delivery, Fault, Limits, Order, Outcome, SendError, Sending, Sink};
+use crate::contract::{
+    Attempt, Delivery, Fault, Limits, Order, Outcome, Postponement, SendError, Sending, Sink,
+};
 use crate::settings::{Context, Settings, Share};
 use crate::worker::fixture::{MemoryHost, Shard};
 use crate::worker::retry::{Retrier, State, Status};
@@ -43,6 +45,8 @@ const FORBIDDEN: &str = r#"{"n":42}"#;
 const INVALID: &str = r#"{"n":5,"items":[1]}"#;
 /// The sink cannot encode its outputs, so it does not wait for the target.
 const UNENCODABLE: &str = r#"{"n":7,"#;
+/// The sink postpones all that follows it in a request.
+const BULKY: &str = r#"{"n":8,"all":[1,2,3]}"#;
 /// More than the window of these tests holds.
 const FLOOD: u64 = 9_000;
 const LATENCY: Duration = Duration::from_millis(100);
@@ -207,6 +211,8 @@ impl Sink for Rig {
             if has(HANGING) {
                 return std::future::pending().await;
             }
+            let taken = postpone(request);
+            let request = taken.as_slice();
             let has_item = |item: &'static str| {
                 let mut outputs = request.iter().map(|each| each.output());
                 outputs.any(|output| *output.get("item") == Value::from(item))
@@ -254,6 +260,22 @@ impl Sink for Rig {
             Ok(())
         })
     }
+}
+
+/// Returns the other deliveries.
+fn postpone<'a>(request: &[&'a Delivery<'a>]) -> Vec<&'a Delivery<'a>> {
+    let mut taken = Vec::new();
+    let mut is_full = false;
+    for delivery in request {
+        let payload = delivery.message.record.payload;
+        if is_full {
+            delivery.postpone(Postponement::NoRoom);
+        } else {
+            is_full = payload == BULKY.as_bytes();
+            taken.push(*delivery);
+        }
+    }
+    taken
 }
 
 impl Rig {
@@ -1419,6 +1441,17 @@ async fn request_is_divided_if_its_outputs_are_much_larger_than_its_messages() {
     // That is 8 MiB.
     let largest = rig.target.lock().largest_request;
     assert!((500..=512).contains(&largest), "{largest}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn outputs_without_room_are_sent_later_and_in_order() {
+    for (rule, outputs) in [(None, 20), (Some(r#"FOREACH payload.all FROM "t""#), 60)] {
+        let rig = Rig::new(Setup { rule, ..BATCHED });
+        rig.publish(4, 20, BULKY);
+        rig.run(rig.drain_within(30)).await;
+        assert_eq!(rig.totals(), (20, 0));
+        assert_eq!(rig.target.lock().outputs, outputs);
+    }
 }
 
 #[tokio::test(start_paused = true)]

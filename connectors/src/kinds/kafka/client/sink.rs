@@ -243,7 +243,9 @@ impl KafkaSink<'_> {
 impl<'a> Request<'a> {
     fn new(sink: &'a KafkaSink<'a>, encoder: &'a Encoder, deliveries: &[&'a Delivery<'a>]) -> Self {
         let mut entries = Vec::with_capacity(deliveries.len());
-        for (delivery, topic) in encode_all(deliveries, |delivery| encoder.topic(delivery)) {
+        // Records are encoded one at a time, as the producer's bounded queue takes them.
+        let topics = encode_all(deliveries, |delivery| encoder.topic(delivery), |_| 0);
+        for (delivery, topic) in topics {
             entries.push(Entry {
                 delivery,
                 topic,
