@@ -32,7 +32,7 @@ use super::access::{confirm, from_failed_proposal, try_again};
 use super::caller::{Caller, check_still_valid};
 use super::file_status::FileStatus;
 use super::members::{Members, NodeAction, Query};
-use super::messaging::paging::SearchQueue;
+use super::messaging::paging::search_queue;
 use super::objects::retry::RetryLocks;
 use super::oidc_state::OidcState;
 use super::problems;
@@ -40,6 +40,7 @@ use super::publish_tally::PublishTally;
 use super::quorum::QuorumContact;
 use super::scope::unescape_prefixes;
 use super::stats_history::StatsHistory;
+use super::tenant_queue::TenantQueue;
 use super::throttle::AuditThrottle;
 use crate::certificates::Certificates;
 use crate::discovery::Discovery;
@@ -54,6 +55,9 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a request waits for the audit entry of a change that has already happened.
 const AUDIT_WAIT: Duration = Duration::from_secs(2);
+
+/// How long the test of a rule waits for its turn.
+const MAX_RULE_TEST_WAIT: Duration = Duration::from_secs(5);
 
 /// How long a join or leave is followed on behalf of its caller.
 pub(super) const OPERATION_TIMEOUT: Duration = Duration::from_hours(1);
@@ -80,13 +84,15 @@ pub(crate) struct LocalNode {
     pub(super) is_stopping: AtomicBool,
     /// Whether this node cannot use a shard that other nodes can.
     pub(super) is_stalled_alone: AtomicBool,
-    pub(super) key_searches: SearchQueue,
+    pub(super) key_searches: TenantQueue,
     pub(super) members: Members,
     pub(super) oidc: OidcState,
     pub(super) publishes: PublishTally,
     pub(super) replicant_audits: parking_lot::Mutex<AuditThrottle>,
     pub(super) quorum: QuorumContact,
     pub(super) retry_locks: RetryLocks,
+    /// Also the previews of edits. Each can fill the budget of a rule.
+    pub(super) rule_tests: TenantQueue,
     pub(super) stats: StatsHistory,
     /// Runs sinks and sources. Never set on a core that serves no clients.
     pub(super) workers: RwLock<Option<Arc<Workers>>>,
@@ -141,7 +147,8 @@ impl LocalNode {
             started_at: Instant::now(),
             is_stopping: AtomicBool::new(false),
             is_stalled_alone: AtomicBool::new(false),
-            key_searches: SearchQueue::default(),
+            key_searches: search_queue(),
+            rule_tests: TenantQueue::new(MAX_RULE_TEST_WAIT, "too many rules are being tested"),
             oidc: OidcState::default(),
             publishes: PublishTally::default(),
             replicant_audits: parking_lot::Mutex::default(),

@@ -64,6 +64,7 @@ mod search;
 mod shards;
 mod stats_history;
 mod tenant_deletion;
+mod tenant_queue;
 mod tenant_usage;
 mod tenants;
 mod throttle;

@@ -5,25 +5,23 @@
 //! with that prefix. If it is gone, the page starts at the prefix: it may repeat rows, but skips
 //! none.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use quorate_admin::PageRequest;
-use quorate_admin::api::{Code, Problem};
+use quorate_admin::api::Problem;
 use quorate_model::ids::TenantId;
 use quorate_model::protocol::control::MAX_PAGE_KEY_BYTES;
 use quorate_model::state::ClusterState;
 use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
 use ring::digest::{SHA256, digest};
-use tokio::sync::{Mutex, OwnedMutexGuard};
-use tokio::time::timeout;
 
 use crate::admin::access::{blocking, check_plain};
 use crate::admin::local_node::LocalNode;
 use crate::admin::members::Query;
+use crate::admin::tenant_queue::{TenantQueue, TenantTurn};
 
 /// Percent-encoded, this still fits the request line of common proxies.
 const MAX_KEY_BYTES: usize = 1024;
@@ -48,39 +46,11 @@ pub(super) enum KeyKind {
     RetainedTopic,
 }
 
-/// Runs one [`KeySearch`] at a time, because each may hash all the keys of a table.
-#[derive(Default)]
-pub(in crate::admin) struct SearchQueue {
-    running: Arc<Mutex<()>>,
-    /// Locked before `running`, so that tenants take turns however many searches each has sent.
-    tenants: parking_lot::Mutex<BTreeMap<TenantId, Arc<Mutex<()>>>>,
-}
-
-/// The right to run a search. Take it before the copy of a table, which keeps old rows in memory.
-struct SearchPermit {
-    _guards: [OwnedMutexGuard<()>; 2],
-}
-
-impl SearchQueue {
-    async fn acquire(&self, tenant: TenantId) -> Result<SearchPermit, Problem> {
-        let wait = async {
-            let own = self.lock_of(tenant).lock_owned().await;
-            let common = Arc::clone(&self.running).lock_owned().await;
-            SearchPermit {
-                _guards: [own, common],
-            }
-        };
-        timeout(MAX_SEARCH_WAIT, wait).await.map_err(|_| {
-            let error = "too many requests are looking for the start of their page";
-            Problem::new(Code::TryAgain, error)
-        })
-    }
-
-    fn lock_of(&self, tenant: TenantId) -> Arc<Mutex<()>> {
-        let mut tenants = self.tenants.lock();
-        tenants.retain(|_, lock| Arc::strong_count(lock) > 1);
-        Arc::clone(tenants.entry(tenant).or_default())
-    }
+/// Runs one [`KeySearch`] at a time, because each may hash all the keys of a table. Take the turn
+/// before the copy of a table, which keeps old rows in memory.
+pub(in crate::admin) fn search_queue() -> TenantQueue {
+    let refusal = "too many requests are looking for the start of their page";
+    TenantQueue::new(MAX_SEARCH_WAIT, refusal)
 }
 
 /// Looks for the key of an abbreviated cursor.
@@ -209,7 +179,7 @@ pub(in crate::admin) async fn expand_client_id(
 
 /// Runs `find` on the blocking pool, because clients decide how many keys share a prefix.
 async fn find_key(
-    permit: SearchPermit,
+    permit: TenantTurn,
     cursor: &str,
     find: impl FnOnce(&KeySearch) -> Option<String> + Send + 'static,
 ) -> Result<Option<String>, Problem> {
@@ -258,14 +228,14 @@ mod tests {
     use std::pin::pin;
     use std::sync::mpsc;
 
-    use futures::FutureExt;
+    use tokio::time::timeout;
 
     use super::*;
 
     async fn page_from(keys: &[String], cursor: Option<String>) -> Page<String> {
         let cursor = cursor.unwrap_or_default();
         let all = keys.to_vec();
-        let queue = SearchQueue::default();
+        let queue = search_queue();
         let permit = queue.acquire(TenantId::DEFAULT).await.unwrap();
         let key = find_key(permit, &cursor, move |search| search.among(all.into_iter())).await;
         let prefix = abbreviated_prefix(&cursor).unwrap_or(&cursor);
@@ -281,7 +251,7 @@ mod tests {
         let cursor = to_cursor(&"x".repeat(2 * MAX_KEY_BYTES));
         let patience = Duration::from_millis(100);
         let (finish, finished) = mpsc::sync_channel::<String>(1);
-        let queue = SearchQueue::default();
+        let queue = search_queue();
         let permit = queue.acquire(TenantId::DEFAULT).await.unwrap();
         let first = find_key(permit, &cursor, move |_| finished.recv().ok());
         assert!(timeout(patience, first).await.is_err());
@@ -290,21 +260,6 @@ mod tests {
         assert!(timeout(patience, &mut second).await.is_err());
         drop(finish);
         assert!(second.await.is_ok());
-    }
-
-    #[tokio::test]
-    async fn tenants_take_turns_at_searching() {
-        let queue = SearchQueue::default();
-        let running = queue.acquire(TenantId::new(1)).await.unwrap();
-        let mut same_tenant = pin!(queue.acquire(TenantId::new(1)));
-        let mut other_tenant = pin!(queue.acquire(TenantId::new(2)));
-        assert!(same_tenant.as_mut().now_or_never().is_none());
-        assert!(other_tenant.as_mut().now_or_never().is_none());
-
-        drop(running);
-        assert!(same_tenant.as_mut().now_or_never().is_none());
-        assert!(other_tenant.await.is_ok());
-        assert!(same_tenant.await.is_ok());
     }
 
     #[tokio::test]

@@ -146,7 +146,9 @@ pub(super) async fn preview(
     let clock = node.cluster.clock_offset();
     let now = node.cluster.clock().now();
     let tenants = local_tenants(node)?;
+    let turn = node.rule_tests.acquire(scope.tenant).await?;
     let messages = blocking(move || {
+        let _turn = turn;
         let number = partition.partition_number();
         let preview_of = |spec: &ObjectSpec| {
             let schemas = objects.schemas();

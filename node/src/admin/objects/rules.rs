@@ -40,9 +40,11 @@ async fn test_rule(
     scope: Scope,
     JsonBody(test): JsonBody<RuleTest>,
 ) -> Result<Json<RuleTestResult>, Problem> {
+    let turn = node.rule_tests.acquire(scope.tenant).await?;
     let catalog = catalog::local(&node).unwrap_or_default();
     let tenants = local_tenants(&node).unwrap_or_default();
     let result = blocking(move || {
+        let _turn = turn;
         let tenant_name = tenants.name_of(scope.tenant).unwrap_or_default();
         let node_name = node.config.node.name.as_str();
         evaluate(
