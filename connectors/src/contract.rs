@@ -303,6 +303,8 @@ pub struct Delivery<'a> {
 pub(crate) enum Postponement {
     /// The request has reached its size.
     NoRoom,
+    /// This delivery, or an earlier one of its publisher, has to be the last of a request.
+    EndsRequest,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -409,6 +411,15 @@ pub(crate) fn encode_all<'a, T>(
     mut encode: impl FnMut(&'a Delivery<'a>) -> Result<T, Outcome>,
     size: impl Fn(&T) -> usize,
 ) -> Vec<Encoded<'a, T>> {
+    encode_some(batch, |delivery| encode(delivery).map(Some), size)
+}
+
+/// Like [`encode_all`], but `encode` returns `None` for a delivery that it has postponed.
+pub(crate) fn encode_some<'a, T>(
+    batch: &[&'a Delivery<'a>],
+    mut encode: impl FnMut(&'a Delivery<'a>) -> Result<Option<T>, Outcome>,
+    size: impl Fn(&T) -> usize,
+) -> Vec<Encoded<'a, T>> {
     let mut encoded = Vec::with_capacity(batch.len());
     let mut request_bytes = 0;
     for delivery in batch {
@@ -417,7 +428,8 @@ pub(crate) fn encode_all<'a, T>(
             continue;
         }
         let item = match encode(delivery) {
-            Ok(item) => item,
+            Ok(Some(item)) => item,
+            Ok(None) => continue,
             Err(outcome) => {
                 delivery.settle(outcome);
                 continue;

@@ -130,6 +130,15 @@ fn separators(outline: &str) -> Vec<u8> {
 }
 
 impl Encoding {
+    /// Whether a value's quotes and backslashes are inserted as they are.
+    pub(crate) fn keeps_quotes(&self) -> bool {
+        match self {
+            Self::Raw | Self::WholeLine => true,
+            Self::Field(refused) => !refused.contains(&b'"'),
+            _ => false,
+        }
+    }
+
     pub(crate) fn write(
         &self,
         value: &Value<'_>,

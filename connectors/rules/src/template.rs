@@ -164,6 +164,12 @@ impl Template {
         paths.any(|first| first.and_then(Segment::key) == Some(field))
     }
 
+    /// Whether a value can make a body end within quotes, or with a backslash.
+    pub fn can_leave_quote_open(&self) -> bool {
+        let mut placeholders = self.placeholders.iter();
+        placeholders.any(|each| each.encoding.keeps_quotes())
+    }
+
     /// The text with a digit for each placeholder, to validate its literal parts.
     pub fn outline(&self) -> String {
         let mut outline = String::new();

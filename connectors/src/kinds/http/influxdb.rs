@@ -237,15 +237,22 @@ pub(super) fn is_write(path_and_query: &str) -> bool {
 
 /// Refuses lines after which InfluxDB would not take a line break for the end of a point. They
 /// would swallow the next message of their batch, without an error.
-///
+pub(super) fn require_closed(lines: Vec<u8>) -> Result<Vec<u8>, Outcome> {
+    if ends_open(&lines) {
+        let reason = "line protocol: the line ends with a backslash, or within a string";
+        return Err(Outcome::Invalid(String::from(reason)));
+    }
+    Ok(lines)
+}
+
 /// To InfluxDB, a quote delimits a string only after a space, and only while more `=` than `,` have
 /// followed that.
-pub(super) fn require_closed(lines: Vec<u8>) -> Result<Vec<u8>, Outcome> {
+pub(super) fn ends_open(lines: &[u8]) -> bool {
     let mut is_escaped = false;
     let mut is_quoted = false;
     // `None` until the fields begin.
     let mut open_values: Option<isize> = None;
-    for byte in &lines {
+    for byte in lines {
         match (byte, open_values) {
             _ if is_escaped => is_escaped = false,
             (b'\\', _) => is_escaped = true,
@@ -258,11 +265,7 @@ pub(super) fn require_closed(lines: Vec<u8>) -> Result<Vec<u8>, Outcome> {
             _ => {}
         }
     }
-    if is_escaped || is_quoted {
-        let reason = "line protocol: the line ends with a backslash, or within a string";
-        return Err(Outcome::Invalid(String::from(reason)));
-    }
-    Ok(lines)
+    is_escaped || is_quoted
 }
 
 /// Recognizes the rejections that blame a point.

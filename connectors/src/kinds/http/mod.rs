@@ -2,6 +2,7 @@
 
 mod connections;
 mod influxdb;
+mod open_lines;
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -115,6 +116,8 @@ struct Format {
     body: Body,
     /// Whether InfluxDB splits the body into the points of several messages.
     is_influxdb_batch: bool,
+    /// Whether devices can end a line of a batch within quotes, in a format that is not known.
+    has_open_lines: bool,
 }
 
 /// How each message of a request is encoded.
@@ -199,8 +202,11 @@ impl Format {
         if matches!(body, Body::InfluxDb(_)) {
             influxdb::check_precision(&path_and_query.outline())?;
         }
+        let is_influxdb = influxdb::is_write(&path_and_query.outline());
+        let keeps_quotes = matches!(&body, Body::Template(line) if line.can_leave_quote_open());
         Ok(Self {
-            is_influxdb_batch: batch_size > 1 && influxdb::is_write(&path_and_query.outline()),
+            is_influxdb_batch: batch_size > 1 && is_influxdb,
+            has_open_lines: batch_size > 1 && !is_influxdb && keeps_quotes,
             path_and_query,
             headers,
             default_headers: default_headers(settings, &body)?,
@@ -409,7 +415,11 @@ impl HttpSink {
         &self,
         batch: &[&'a Delivery<'a>],
     ) -> Result<Option<Request<Bytes>>, Unavailable> {
-        let messages = encode_all(batch, |delivery| self.encode(delivery), Vec::len);
+        let messages = if self.formats[batch[0].edition].has_open_lines {
+            open_lines::encode_lines(batch, |delivery| self.encode(delivery))
+        } else {
+            encode_all(batch, |delivery| self.encode(delivery), Vec::len)
+        };
         let Some((first, first_body)) = messages.first() else {
             return Ok(None);
         };
@@ -628,6 +638,24 @@ mod tests {
         let (body, postponed) = batch(&"${raw(payload)}".repeat(30), &messages, None);
         assert_eq!(body.len(), 3 * 3_000_000 + 2);
         assert_eq!(postponed, [3, 4]);
+    }
+
+    #[test]
+    fn open_line_is_the_last_of_its_batch() {
+        let messages = [
+            message(1, "a1"),
+            message(1, "a2,\"x"),
+            message(1, "a3"),
+            message(2, "b1"),
+            message(2, "m s=\"x"),
+            message(2, "b3"),
+            message(3, "c1"),
+        ];
+        let (body, postponed) = batch("${payload}", &messages, None);
+        assert_eq!(body, "a1\nb1\nc1\na2,\"x");
+        assert_eq!(postponed, [2, 4, 5]);
+        let (_, postponed) = batch(r#"{"line":"${payload}"}"#, &messages, None);
+        assert!(postponed.is_empty());
     }
 
     #[test]

@@ -24,7 +24,7 @@ use super::outcomes::publisher;
 use super::reader::SinkReader;
 use super::scheduler::{OutputPlan, Refusal, Response};
 use super::window::{LaneKey, Loaded, Unaccepted};
-use crate::contract::{Delivery, Fault, Outcome, SendError, Sink};
+use crate::contract::{Delivery, Fault, Outcome, Postponement, SendError, Sink};
 use crate::kinds::passes_clears;
 use crate::message::Message;
 use crate::settings::{EditionId, Settings};
@@ -286,7 +286,7 @@ struct Attempt<'m> {
     work: RequestWork,
     /// The lanes whose further messages are left to a later request, and so get no outcome.
     suspended: BTreeSet<LaneKey>,
-    /// Those of them whose next message needs several turns. See [`Response::set_aside`].
+    /// Those of them whose next message needs requests of its own. See [`Response::set_aside`].
     set_aside: BTreeSet<LaneKey>,
 }
 
@@ -334,7 +334,7 @@ impl<'m> Attempt<'m> {
                 limits.per_publisher = of_sink.messages_per_publisher;
                 limits.bytes = MAX_CHUNK_BYTES;
             }
-            let chunk = self.next_chunk(limits, plan.per_turn).await;
+            let mut chunk = self.next_chunk(limits, plan.per_turn).await;
             if chunk.is_empty() {
                 // An error would also make the suspended lanes back off.
                 if !self.suspended.is_subset(&self.refused) {
@@ -370,6 +370,9 @@ impl<'m> Attempt<'m> {
                 max_outputs = size - postponed;
             }
             let Some(mut error) = error else {
+                if postponed > 0 {
+                    self.set_aside_postponed(&mut chunk);
+                }
                 self.settle(chunk);
                 if !plan.seeks_failing_output || self.tallies[0].has_progressed {
                     max_outputs = max_outputs.saturating_mul(2);
@@ -415,6 +418,30 @@ impl<'m> Attempt<'m> {
             max_outputs = size.div_ceil(2);
             may_end_turn = size == 1 && has_accepted;
         }
+    }
+
+    /// A lane that may need a request for each output must not keep the other lanes waiting.
+    fn set_aside_postponed(&mut self, chunk: &mut Chunk<'m>) {
+        let messages = self.messages;
+        if messages[0].lane == messages[messages.len() - 1].lane {
+            return;
+        }
+        let mut lanes = BTreeSet::new();
+        for (index, delivery) in &*chunk {
+            if delivery.postponement.get() == Some(&Postponement::EndsRequest) {
+                lanes.insert(messages[*index].lane);
+            }
+        }
+        chunk.retain(|(index, delivery)| {
+            delivery.is_settled() || !lanes.contains(&messages[*index].lane)
+        });
+        for (queue, loaded) in self.queues.iter_mut().zip(messages) {
+            if lanes.contains(&loaded.lane) {
+                *queue = VecDeque::new();
+            }
+        }
+        self.suspended.extend(&lanes);
+        self.set_aside.extend(lanes);
     }
 
     /// Whether a lane that the target has not refused may have further outputs.

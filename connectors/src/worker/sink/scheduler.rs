@@ -81,8 +81,8 @@ pub(super) struct Response {
     pub(super) needs_isolation: bool,
     /// Until when the lanes rest that are paced, or whose messages have wasted much work.
     pub(super) rests: BTreeMap<LaneKey, Instant>,
-    /// The lanes whose next message has more outputs than a turn, and would have kept the lanes
-    /// behind it waiting. It is sent in requests of its own.
+    /// The lanes whose next message would have kept the other lanes waiting, as with more outputs
+    /// than a turn. It is sent in requests of its own.
     pub(super) set_aside: BTreeSet<LaneKey>,
 }
 

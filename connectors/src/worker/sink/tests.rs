@@ -47,6 +47,8 @@ const INVALID: &str = r#"{"n":5,"items":[1]}"#;
 const UNENCODABLE: &str = r#"{"n":7,"#;
 /// The sink postpones all that follows it in a request.
 const BULKY: &str = r#"{"n":8,"all":[1,2,3]}"#;
+/// A request has only one output of these.
+const OPEN: &str = r#"{"n":9,"all":[1,2,3]}"#;
 /// More than the window of these tests holds.
 const FLOOD: u64 = 9_000;
 const LATENCY: Duration = Duration::from_millis(100);
@@ -266,11 +268,15 @@ impl Sink for Rig {
 fn postpone<'a>(request: &[&'a Delivery<'a>]) -> Vec<&'a Delivery<'a>> {
     let mut taken = Vec::new();
     let mut is_full = false;
+    let mut has_open = false;
     for delivery in request {
         let payload = delivery.message.record.payload;
         if is_full {
             delivery.postpone(Postponement::NoRoom);
+        } else if has_open && payload == OPEN.as_bytes() {
+            delivery.postpone(Postponement::EndsRequest);
         } else {
+            has_open |= payload == OPEN.as_bytes();
             is_full = payload == BULKY.as_bytes();
             taken.push(*delivery);
         }
@@ -1450,6 +1456,23 @@ async fn outputs_without_room_are_sent_later_and_in_order() {
         rig.publish(4, 20, BULKY);
         rig.run(rig.drain_within(30)).await;
         assert_eq!(rig.totals(), (20, 0));
+        assert_eq!(rig.target.lock().outputs, outputs);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn outputs_that_end_their_requests_do_not_hold_up_the_rest_of_their_batch() {
+    for (rule, outputs) in [(None, 41), (Some(r#"FOREACH payload.all FROM "t""#), 121)] {
+        let rig = Rig::new(Setup { rule, ..BATCHED });
+        rig.publish(2, 40, OPEN);
+        let bystander = rig.shard().append(2, r#"{"n":1,"all":[1]}"#);
+        rig.run(async {
+            wait(2).await;
+            assert!(rig.has_accepted(bystander));
+            rig.drain_within(60).await;
+        })
+        .await;
+        assert_eq!(rig.totals(), (41, 0));
         assert_eq!(rig.target.lock().outputs, outputs);
     }
 }
