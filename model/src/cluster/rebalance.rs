@@ -160,4 +160,20 @@ mod tests {
         let (progress, _) = simulate(vec![100, 0], |_, from, _| from);
         assert_eq!(progress.phase, RebalancePhase::Stalled);
     }
+
+    #[test]
+    fn gives_up_after_one_round_if_most_clients_stay_away() {
+        for (returned, phase) in [
+            (0, RebalancePhase::Stalled),
+            (300, RebalancePhase::Stalled),
+            // Others may have left by themselves.
+            (600, RebalancePhase::Running),
+        ] {
+            let mut progress = RebalanceProgress::START;
+            assert_eq!(progress.plan_round(&[10_000, 0], 1_000), [1_000, 0]);
+            let orders = progress.plan_round(&[9_000, returned], 1_000);
+            assert_eq!(progress.phase, phase, "{returned}");
+            assert_eq!(orders.is_empty(), phase == RebalancePhase::Stalled);
+        }
+    }
 }
