@@ -38,7 +38,7 @@ pub struct RebalanceProgress {
 pub enum RebalancePhase {
     Running,
     Balanced,
-    /// The leader gave up, because the clients kept returning to the same nodes.
+    /// The leader gave up, because the clients kept returning to the same nodes, or stayed away.
     Stalled,
 }
 
@@ -73,11 +73,14 @@ impl RebalanceProgress {
         } else {
             self.futile_rounds = self.futile_rounds.saturating_add(1);
         }
-        if self.futile_rounds >= MAX_FUTILE_ROUNDS {
+        let mut budget = budget.min(total_excess);
+        // A smaller shortfall is put down to clients that have left by themselves.
+        let missing = self.expected_clients.unwrap_or(0).saturating_sub(total);
+        let are_clients_lost = missing > budget / 2;
+        if are_clients_lost || self.futile_rounds >= MAX_FUTILE_ROUNDS {
             self.phase = RebalancePhase::Stalled;
             return Vec::new();
         }
-        let mut budget = budget.min(total_excess);
         self.moved = self.moved.saturating_add(budget);
         self.expected_clients = Some(total - budget / 10);
         let share = |excess: u64| {

@@ -87,7 +87,9 @@ export function operationsPage(signal) {
 
 /** @param {Api.RebalanceStatus} status */
 function rebalanceView({ state, moved }) {
-  const advice = 'Check that the load balancer knows every node, and does not pin clients.';
+  const advice =
+    'Check that clients can reconnect, and that the load balancer knows every node and does not ' +
+    'pin clients.';
   return tableFooter(
     inline(
       'Rebalance',

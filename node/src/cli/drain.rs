@@ -185,7 +185,8 @@ pub(super) async fn rebalance(
             "the clients did not spread out",
         )
         .with_hint(
-            "check that the load balancer knows every node, and does not pin clients to nodes",
+            "check that clients can reconnect, and that the load balancer knows every node and \
+             does not pin clients to nodes",
         )
         .into()),
         RebalanceState::Idle if waits => {

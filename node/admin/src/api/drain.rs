@@ -64,7 +64,7 @@ pub struct RebalanceStatus {
 
 /// Whether no rebalance was started or the last one was cancelled (`idle`), one is `running`, it
 /// has succeeded (`balanced`), or it gave up because the clients kept returning to the same nodes
-/// (`stalled`).
+/// or did not reconnect (`stalled`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RebalanceState {
