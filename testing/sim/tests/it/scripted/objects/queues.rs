@@ -505,6 +505,47 @@ fn ban_or_session_drop_of_a_worker_is_not_an_attempt() {
 }
 
 #[test]
+fn ban_of_a_worker_that_has_unsubscribed_is_not_an_attempt() {
+    run(cluster(1, 1), |sim| {
+        create_queue(sim, QUICK);
+        sim.connect(2, "publisher").publish(&qos1("q/a", b""));
+        let mut client = worker(sim, 2, "banned");
+        client.receive();
+        client.unsubscribe(&["$queue/q"]);
+        let ban = Command::Ban {
+            subject: BanSubject::Client(ClientId::new("banned").unwrap()),
+            ban: Ban {
+                reason: String::new(),
+                until: None,
+            },
+        };
+        commit(sim, ban);
+        assert_eq!(property(&worker(sim, 2, "next").receive(), "attempt"), 1);
+    });
+}
+
+#[test]
+fn rejection_after_the_timeout_does_not_end_the_next_attempt() {
+    run(cluster(1, 1), |sim| {
+        let policy = DeliveryPolicy {
+            max_attempts: 2,
+            ..QUICK
+        };
+        let queue = create_queue(sim, policy);
+        sim.connect(2, "publisher").publish(&qos1("q/a", b""));
+        let mut client = worker(sim, 2, "worker");
+        let first = client.receive();
+        let second = client.receive();
+        assert_eq!(property(&second, "attempt"), 2);
+        for (delivery, dead_letters) in [(first, 0), (second, 1)] {
+            reject(&mut client, &delivery);
+            sim.sleep(300);
+            assert_eq!(stats(sim, queue).dead_letters, dead_letters);
+        }
+    });
+}
+
+#[test]
 fn attempt_counts_although_the_leader_fails_before_committing_it() {
     run(cluster(3, 1), |sim| {
         create_queue(sim, QUICK);
