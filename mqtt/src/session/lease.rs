@@ -36,6 +36,8 @@ pub struct LeaseOutcome {
     pub is_waiting_job: bool,
     /// See [`AckLedger::lease_to`].
     pub holder: u64,
+    /// See [`AckLedger::lease_to`].
+    pub number: u64,
     /// The error in the client's PUBACK, or why the message could not be sent.
     pub rejection: Option<ReasonCode>,
 }
@@ -50,6 +52,7 @@ pub struct DeliveryLease {
     is_acked: AtomicBool,
     is_waiting_job: AtomicBool,
     holder: u64,
+    number: u64,
     rejection: OnceLock<ReasonCode>,
     is_cancelled: bool,
     /// A member rejected the message only because its queue was full, so a retry may succeed. The
@@ -79,14 +82,15 @@ impl AckLedger {
         offset: Offset,
         is_redelivery: bool,
     ) -> Arc<DeliveryLease> {
-        self.lease_to(0, group, DeliveryTopic::Original, offset, is_redelivery)
+        self.lease_to(0, 0, group, DeliveryTopic::Original, offset, is_redelivery)
     }
 
-    /// Like [`Self::new_lease`], with a number by which the caller recognises the recipient.
-    /// `group` is the filter of its subscription.
+    /// Like [`Self::new_lease`], but the caller recognises the recipient by `holder`, and tells its
+    /// deliveries of one message apart by `number`. `group` is the filter of its subscription.
     pub fn lease_to(
         self: &Arc<Self>,
         holder: u64,
+        number: u64,
         group: &TopicFilter,
         topic: DeliveryTopic,
         offset: Offset,
@@ -94,6 +98,7 @@ impl AckLedger {
     ) -> Arc<DeliveryLease> {
         Arc::new(DeliveryLease {
             holder,
+            number,
             rejection: OnceLock::new(),
             is_cancelled: false,
             group: group.clone(),
@@ -198,6 +203,7 @@ impl Drop for DeliveryLease {
             is_acked: *self.is_acked.get_mut(),
             is_waiting_job: *self.is_waiting_job.get_mut(),
             holder: self.holder,
+            number: self.number,
             rejection: self.rejection.take(),
         });
         drop(outcomes);

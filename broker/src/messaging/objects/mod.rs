@@ -278,11 +278,7 @@ impl ObjectHandler<'_> {
 
     /// Keeps the disconnect that follows from counting as a failed attempt in the client's queues.
     pub(crate) fn excuse(&mut self, session: SessionHandle) {
-        if let Some(client) = self.object_subscribers.clients.get(&session.number) {
-            for (_, outlet) in client.served.values() {
-                self.queues.excuse(*outlet);
-            }
-        }
+        self.queues.excuse(session.number);
     }
 
     /// Disconnects the client. Its diagnosis gets the denial, if the reason code would mislead.

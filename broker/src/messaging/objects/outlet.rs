@@ -53,10 +53,18 @@ impl Outlet {
     pub(super) fn new_lease(
         &self,
         ledger: &Arc<AckLedger>,
+        number: u64,
         offset: Offset,
         is_redelivery: bool,
     ) -> Arc<DeliveryLease> {
-        ledger.lease_to(self.id.0, &self.filter, self.topic, offset, is_redelivery)
+        ledger.lease_to(
+            self.id.0,
+            number,
+            &self.filter,
+            self.topic,
+            offset,
+            is_redelivery,
+        )
     }
 
     /// The session must be open. The lease has an outcome unless the message is dropped, or is sent
@@ -126,7 +134,7 @@ mod tests {
             no_local: false,
             subscription_id: None,
         };
-        let lease = outlet.new_lease(&AckLedger::new(|| {}), Offset::default(), false);
+        let lease = outlet.new_lease(&AckLedger::new(|| {}), 0, Offset::default(), false);
         let mut handler = DeliveryHandler {
             shared: &fixture.shared,
             delivery: &mut LocalDelivery::new(fixture.turn.reactor(), 1),

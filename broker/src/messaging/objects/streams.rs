@@ -739,7 +739,7 @@ impl StreamHandler<'_> {
         if !is_own {
             let mut handler =
                 handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery });
-            let lease = outlet.new_lease(&self.streams.ledger, position.shard_offset, false);
+            let lease = outlet.new_lease(&self.streams.ledger, 0, position.shard_offset, false);
             let outcome = outlet.send(&mut handler, message, DeliverySource::Stream(lease));
             reader.needs_empty_queue = outcome == DeliveryOutcome::Dropped(DropReason::QueueFull);
             reader.delivered += u64::from(!matches!(outcome, DeliveryOutcome::Dropped(_)));

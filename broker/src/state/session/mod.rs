@@ -704,7 +704,7 @@ impl Sessions {
         connections: &mut Connections,
         turn: &mut Turn,
     ) {
-        if self[key].session.is_open() && self[key].filters.has_objects() {
+        if self[key].session.is_open() {
             turn.emit(Effect::ExcuseJobs(self.handle(key)));
         }
         self.disconnect(key, reason, connections, turn);

@@ -20,11 +20,19 @@ const MAX_WITH_OVERDUE: usize = 32;
 #[derive(Debug, Default)]
 pub(super) struct Deliveries {
     /// In the order in which they were sent. None times out before an earlier one.
-    timed: VecDeque<(Offset, MonotonicTime)>,
+    timed: VecDeque<TimedDelivery>,
     /// Those that have timed out. Each keeps its packet ID until the client acknowledges it.
     overdue: usize,
     last_timeout: MonotonicTime,
     isolation: Isolation,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct TimedDelivery {
+    /// Tells it from an overdue delivery of the same message.
+    number: u64,
+    offset: Offset,
+    started: MonotonicTime,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,8 +82,12 @@ impl Deliveries {
         self.timed.is_empty() && self.overdue == 0
     }
 
-    pub(super) fn on_sent(&mut self, offset: Offset, now: MonotonicTime) {
-        self.timed.push_back((offset, now));
+    pub(super) fn on_sent(&mut self, number: u64, offset: Offset, now: MonotonicTime) {
+        self.timed.push_back(TimedDelivery {
+            number,
+            offset,
+            started: now,
+        });
     }
 
     /// Isolates the delivery that has just been sent, unless the isolation is spent.
@@ -85,14 +97,14 @@ impl Deliveries {
         }
     }
 
-    pub(super) fn restart_timeout(&mut self, offset: Offset, now: MonotonicTime) {
-        if let Some((_, started)) = self.timed.iter_mut().rfind(|(sent, _)| *sent == offset) {
-            *started = now;
+    pub(super) fn restart_timeout(&mut self, number: u64, now: MonotonicTime) {
+        if let Some(delivery) = self.timed.iter_mut().rfind(|sent| sent.number == number) {
+            delivery.started = now;
         }
     }
 
-    pub(super) fn on_ended(&mut self, offset: Offset, now: MonotonicTime) -> Ended {
-        let position = self.timed.iter().position(|(sent, _)| *sent == offset);
+    pub(super) fn on_ended(&mut self, number: u64, now: MonotonicTime) -> Ended {
+        let position = self.timed.iter().position(|sent| sent.number == number);
         let ended = if let Some(position) = position {
             self.timed.remove(position);
             if self.isolation == Isolation::Active && position == self.timed.len() {
@@ -103,27 +115,27 @@ impl Deliveries {
             self.overdue = self.overdue.saturating_sub(1);
             Ended::Overdue
         };
-        if let Some((_, started)) = self.timed.get_mut(position.unwrap_or(0)) {
-            *started = now;
+        if let Some(delivery) = self.timed.get_mut(position.unwrap_or(0)) {
+            delivery.started = now;
         }
         ended
     }
 
     pub(super) fn next_timed_out(&mut self, timeout_ms: u64, now: MonotonicTime) -> Option<Offset> {
-        let &(offset, started) = self.timed.front()?;
-        if now < started.plus_millis(timeout_ms) {
+        let oldest = *self.timed.front()?;
+        if now < oldest.started.plus_millis(timeout_ms) {
             return None;
         }
         self.timed.pop_front();
         self.overdue += 1;
         self.last_timeout = now;
         self.isolation = Isolation::Spent;
-        Some(offset)
+        Some(oldest.offset)
     }
 
     /// Oldest first.
     pub(super) fn into_timed(self) -> impl Iterator<Item = Offset> {
-        self.timed.into_iter().map(|(offset, _)| offset)
+        self.timed.into_iter().map(|delivery| delivery.offset)
     }
 }
 
@@ -136,7 +148,7 @@ mod tests {
     fn sent(count: u64) -> Deliveries {
         let mut deliveries = Deliveries::default();
         for offset in 0..count {
-            deliveries.on_sent(Offset::new(offset), MonotonicTime::from_millis(0));
+            deliveries.on_sent(offset, Offset::new(offset), MonotonicTime::from_millis(0));
         }
         deliveries
     }
@@ -150,8 +162,8 @@ mod tests {
     #[test]
     fn messages_do_not_time_out_while_the_client_works_on_earlier_ones() {
         let mut deliveries = sent(4);
-        deliveries.on_ended(Offset::new(0), MonotonicTime::from_millis(90));
-        deliveries.on_ended(Offset::new(1), MonotonicTime::from_millis(180));
+        deliveries.on_ended(0, MonotonicTime::from_millis(90));
+        deliveries.on_ended(1, MonotonicTime::from_millis(180));
         assert!(timed_out(&mut deliveries, 279).is_empty());
         assert_eq!(timed_out(&mut deliveries, 280), [2, 3]);
     }
@@ -171,11 +183,11 @@ mod tests {
         let now = MonotonicTime::from_millis(0);
         let mut deliveries = sent(2);
         deliveries.isolate_latest();
-        deliveries.on_ended(Offset::new(0), now);
+        deliveries.on_ended(0, now);
         assert_eq!(deliveries.room(10), 0);
-        deliveries.on_ended(Offset::new(1), now);
+        deliveries.on_ended(1, now);
         assert_eq!(deliveries.room(10), 10);
-        deliveries.on_sent(Offset::new(2), now);
+        deliveries.on_sent(2, Offset::new(2), now);
         deliveries.isolate_latest();
         assert_eq!(deliveries.room(10), 9);
     }
@@ -188,7 +200,7 @@ mod tests {
                 deliveries.isolate_latest();
             }
             assert_eq!(timed_out(&mut deliveries, TIMEOUT_MS), [0]);
-            deliveries.on_sent(Offset::new(0), MonotonicTime::from_millis(TIMEOUT_MS));
+            deliveries.on_sent(1, Offset::new(0), MonotonicTime::from_millis(TIMEOUT_MS));
             deliveries.isolate_latest();
             assert_eq!(deliveries.room(10), 9);
         }
@@ -197,9 +209,9 @@ mod tests {
     #[test]
     fn skipped_message_times_out_although_later_ones_are_acknowledged() {
         let mut deliveries = sent(3);
-        deliveries.on_ended(Offset::new(1), MonotonicTime::from_millis(90));
+        deliveries.on_ended(1, MonotonicTime::from_millis(90));
         assert_eq!(timed_out(&mut deliveries, 100), [0]);
-        let late = deliveries.on_ended(Offset::new(0), MonotonicTime::from_millis(110));
+        let late = deliveries.on_ended(0, MonotonicTime::from_millis(110));
         assert_eq!(late, Ended::Overdue);
     }
 }

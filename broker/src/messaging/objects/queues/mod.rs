@@ -77,11 +77,14 @@ pub(crate) struct Queues {
     min_revision: Revision,
     queues: BTreeMap<ObjectId, Queue>,
     members: BTreeMap<OutletId, Member>,
+    /// The keys of `members`, by session.
+    by_session: BTreeSet<(SessionNumber, OutletId)>,
     /// The subscribed members that are not in their queue's `ready`, by session.
     full: BTreeSet<(SessionNumber, OutletId)>,
     /// The queues that may have a message and a member for it. The least recently served comes
     /// first, because several can compete for one session.
     dispatchable: BTreeSet<(u64, ObjectId)>,
+    /// Also the number of the latest delivery.
     sent_count: u64,
     /// The queues that the next review visits. An idle queue is not among them.
     active: BTreeSet<ObjectId>,
@@ -157,7 +160,7 @@ struct Member {
 #[derive(Debug)]
 struct WaitingJob {
     lease: Weak<DeliveryLease>,
-    offset: Offset,
+    number: u64,
     since: MonotonicTime,
 }
 
@@ -233,7 +236,7 @@ impl Member {
     fn review_waiting(&mut self, now: MonotonicTime) -> Option<Arc<DeliveryLease>> {
         let waiting = self.waiting.take()?;
         let lease = waiting.lease.upgrade()?;
-        self.deliveries.restart_timeout(waiting.offset, now);
+        self.deliveries.restart_timeout(waiting.number, now);
         if !lease.is_waiting_job() {
             return None;
         }
@@ -255,6 +258,7 @@ impl Queues {
             min_revision: Revision::default(),
             queues: BTreeMap::new(),
             members: BTreeMap::new(),
+            by_session: BTreeSet::new(),
             full: BTreeSet::new(),
             dispatchable: BTreeSet::new(),
             sent_count: 0,
@@ -306,9 +310,13 @@ impl Queues {
             .any(|consumer| consumer.has_uncommitted(&key))
     }
 
-    pub(super) fn excuse(&mut self, id: OutletId) {
-        if let Some(member) = self.members.get_mut(&id) {
-            member.is_excused = true;
+    /// Includes the members that have unsubscribed, but still hold jobs.
+    pub(super) fn excuse(&mut self, session: SessionNumber) {
+        let range = (session, OutletId(0))..=(session, OutletId(u64::MAX));
+        for (_, id) in self.by_session.range(range) {
+            if let Some(member) = self.members.get_mut(id) {
+                member.is_excused = true;
+            }
         }
     }
 
@@ -451,6 +459,7 @@ impl QueueHandler<'_> {
                 .partitions
                 .set_capacity(member.room(self.sessions), 1, &mut state.consumers);
         }
+        state.by_session.insert((member.outlet.session.number, id));
         state.members.insert(id, member);
         state.dispatchable.insert((queue.served_at, queue_id));
         state.active.insert(queue_id);
@@ -573,6 +582,7 @@ impl QueueHandler<'_> {
                 assigned_at: now,
                 lease: state.ledger.lease_to(
                     THIS_NODE.0,
+                    0,
                     key,
                     DeliveryTopic::Original,
                     offset,
@@ -677,7 +687,7 @@ impl QueueHandler<'_> {
             return state.on_closed(id, is_at_fault, now);
         }
         let was_full = member.deliveries.room(member.prefetch) == 0;
-        let ended = member.deliveries.on_ended(outcome.offset, now);
+        let ended = member.deliveries.on_ended(outcome.number, now);
         if settlement == Settlement::Acked {
             member.streak = FailureStreak::default();
         } else {
@@ -760,10 +770,11 @@ impl QueueHandler<'_> {
         let mut handler =
             handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery });
         let outlet = &member.outlet;
-        let lease = outlet.new_lease(&state.ledger, offset, delivery.is_redelivery);
+        let number = state.sent_count;
+        let lease = outlet.new_lease(&state.ledger, number, offset, delivery.is_redelivery);
         let waiting = WaitingJob {
             lease: Arc::downgrade(&lease),
-            offset,
+            number,
             since: now,
         };
         let outcome = outlet.send(&mut handler, &message, DeliverySource::Queue(lease));
@@ -771,7 +782,7 @@ impl QueueHandler<'_> {
             member.waiting = Some(waiting);
         }
         let DeliveryOutcome::Dropped(reason) = outcome else {
-            member.deliveries.on_sent(offset, now);
+            member.deliveries.on_sent(number, offset, now);
             if is_at_risk {
                 member.deliveries.isolate_latest();
             }
@@ -926,6 +937,7 @@ impl QueueHandler<'_> {
         }
         if !member.is_subscribed && member.deliveries.timed_count() == 0 {
             state.members.remove(&id);
+            state.by_session.remove(&(session.number, id));
             queue.members.remove(&id);
         }
     }
@@ -1042,6 +1054,7 @@ mod tests {
             handler.advance_review();
             assert_eq!(handler.queues.members.len(), left);
         }
+        assert!(handler.queues.by_session.is_empty());
         assert!(!handler.queues.is_reviewing() && handler.queues.queues.is_empty());
     }
 }
