@@ -151,7 +151,8 @@ section! {
         pub max_subscriptions: u32,
 
         /// Maximum total size of one client's topic filters. Its shared subscriptions are also
-        /// limited to 10,240, and their group names to 320KB in total.
+        /// limited to 10,240, and their group names to 320KB in total. A persistent session is
+        /// limited to 10MB even if this is higher.
         #[key(size(1..=MAX_MEMORY_BYTES), default = "1MB", live = true)]
         pub max_subscription_bytes: ByteSize,
 

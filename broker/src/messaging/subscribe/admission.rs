@@ -28,6 +28,11 @@ const MIN_NODE_OVERLAP_BYTES: usize = 8 * 1024;
 const ANONYMOUS_GROUP_BYTES: usize = 1024;
 /// Each checkpoint of a session lists its positions in all streams.
 const MAX_OBJECT_SUBSCRIPTIONS: usize = 2_048;
+/// The reply to a claim has each filter of a persistent session up to twice, for its subscription
+/// and its replay, and must fit into the 24 MiB of a call between nodes.
+const MAX_PERSISTENT_BYTES: usize = 10 * 1024 * 1024;
+/// Covers what that reply adds to each copy of a filter.
+const FILTER_OVERHEAD_BYTES: usize = 48;
 
 /// The reason code for a filter that exceeds a limit per client, and the name of that limit.
 type ClientLimit = (ReasonCode, &'static str);
@@ -65,6 +70,7 @@ pub(super) fn admit(
     if !filters.contains(filter) {
         check_logged_length(entry, filter).map_err(refuse)?;
         check_client_limits(filters, filter, shared).map_err(refuse)?;
+        check_persistent_size(entry, filter).map_err(refuse)?;
         check_group_overlap(entry, filter, shared).map_err(refuse)?;
         let quotas = check_complex_shapes(entry, filter, shared)
             .and_then(|()| check_routes(filters, filter, shared));
@@ -138,6 +144,18 @@ fn check_client_limits(
         return Ok(());
     };
     Err((ReasonCode::QuotaExceeded, limit))
+}
+
+/// Keeps a session small enough to resume, however far the limits per client are raised.
+fn check_persistent_size(entry: &SessionEntry, filter: &TopicFilter) -> Result<(), ClientLimit> {
+    let filters = &entry.filters;
+    let overhead = (filters.len() + 1) * FILTER_OVERHEAD_BYTES;
+    let bytes = filters.bytes() + filter.plain().len() + overhead;
+    if entry.persistent.is_some() && bytes > MAX_PERSISTENT_BYTES {
+        let limit = "the limit of 10MB on the filters of a persistent session";
+        return Err((ReasonCode::QuotaExceeded, limit));
+    }
+    Ok(())
 }
 
 /// Keeps a principal's groups from taking the others' room in an addressed message. No node knows
@@ -245,5 +263,25 @@ mod tests {
         entry.filters.insert(second);
         assert_eq!(admit(entry, (&third, qos), false, shared, now), refused);
         assert_eq!(admit(entry, (&first, qos), false, shared, now), Ok(()));
+    }
+
+    #[test]
+    fn only_a_persistent_session_is_limited_to_what_a_claim_can_return() {
+        let mut fixture = Fixture::new();
+        let sessions = [
+            (fixture.persistent_session("a"), 174),
+            (fixture.session("b"), 200),
+        ];
+        for (session, expected) in sessions {
+            let entry = &mut fixture.sessions[session];
+            for number in 0..200 {
+                let text = format!("{number:03}{}", "x".repeat(60_000));
+                let filter = TopicFilter::new(text.as_str()).unwrap();
+                if check_persistent_size(entry, &filter).is_ok() {
+                    entry.filters.insert(filter);
+                }
+            }
+            assert_eq!(entry.filters.len(), expected);
+        }
     }
 }
