@@ -78,6 +78,11 @@ async fn serve(mut stream: TcpStream, version: Version, script: &mut impl FnMut(
                     }
                     Response::Close => return,
                 },
+                Packet::Connect(connect) if version.is_v5() => {
+                    let limit = connect.maximum_packet_size.unwrap().get();
+                    assert!(limit <= 128 << 10, "a sink accepts large packets");
+                    Packet::ConnAck(ConnAck::new(ReasonCode::Success))
+                }
                 _ => Packet::ConnAck(ConnAck::new(ReasonCode::Success)),
             };
             encode(version, &response, &mut output);
@@ -447,4 +452,67 @@ async fn flood_of_small_packets_lets_other_connectors_run() {
     assert!(receiving.now_or_never().is_none(), "it has never yielded");
     // The cancellation has not lost the message.
     while connection.next().await.unwrap().is_none() {}
+}
+
+/// Returns a client, and its broker's side of the connection.
+async fn connected(connect: Connect<'_>) -> (Connection, TcpStream) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = Endpoint {
+        host: "127.0.0.1".into(),
+        port: listener.local_addr().unwrap().port(),
+        tls: None,
+    };
+    let (connection, stream) = tokio::join!(Connection::open(&endpoint, connect), admit(&listener));
+    (connection.unwrap(), stream)
+}
+
+async fn admit(listener: &TcpListener) -> TcpStream {
+    let (mut stream, _) = listener.accept().await.unwrap();
+    let connack = Packet::ConnAck(ConnAck::new(ReasonCode::Success));
+    let mut output = Vec::new();
+    encode(Version::V5, &connack, &mut output);
+    stream.write_all(&output).await.unwrap();
+    stream
+}
+
+async fn next_message(connection: &mut Connection) -> Result<quorate_client::Message, Error> {
+    loop {
+        if let Some(message) = connection.next().await? {
+            return Ok(message);
+        }
+    }
+}
+
+#[tokio::test]
+async fn client_keeps_no_more_of_a_packet_than_its_limit() {
+    let connect = Connect {
+        maximum_packet_size: std::num::NonZeroU32::new(128 << 10),
+        ..Connect::new(Version::V5, "bridge")
+    };
+    let (mut connection, mut stream) = connected(connect).await;
+    let mut output = raw_publish(1, b"large", b"", &vec![0; 200 << 10]);
+    output.extend(raw_publish(2, b"small", b"", b"x"));
+    let (written, large) = tokio::join!(stream.write_all(&output), next_message(&mut connection));
+    written.unwrap();
+    let large = large.unwrap();
+    assert_eq!(large.topic, "large");
+    assert!(large.damage.is_some() && large.payload.len() <= 128 << 10);
+    assert_eq!(next_message(&mut connection).await.unwrap().topic, "small");
+}
+
+#[tokio::test]
+async fn client_stops_reading_from_a_broker_that_reads_no_acknowledgements() {
+    let (mut connection, mut stream) = connected(Connect::new(Version::V5, "bridge")).await;
+    let packet = raw_publish(1, b"t", b"", b"x");
+    stream.write_all(&packet).await.unwrap();
+    let message = next_message(&mut connection).await.unwrap();
+    // Twice what the kernel buffers.
+    for _ in 0..(2 << 20) {
+        connection.acknowledge(&message);
+    }
+    stream.write_all(&packet).await.unwrap();
+
+    time::pause();
+    let result = next_message(&mut connection).await;
+    assert!(matches!(result, Err(Error::TimedOut(_))), "{result:?}");
 }
