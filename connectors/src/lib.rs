@@ -19,7 +19,7 @@
 //! - `sparkplug`: the topics and the standard rule for Sparkplug B.
 //! - `message_id`: a message's stable ID, and how it crosses bridges.
 //! - `tenancy`: a connector's tenant, and the addresses that it may reach.
-//! - `sockets`: the node's budget of connections.
+//! - `sockets`: the node's budget of connections and receive buffers.
 
 mod contract;
 pub mod definition;

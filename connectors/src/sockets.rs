@@ -1,10 +1,14 @@
 //! Limits the connections of a node's connectors, so that they leave file descriptors for its storage.
+//! It also limits the memory that their servers can fill.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_model::ids::TenantId;
+
+/// One tenant gets at most half, which leaves another one room for the largest packet.
+const MAX_BUFFER_BYTES: usize = 4 * quorate_client::MAX_PACKET_BYTES;
 
 /// The node's budget, as the connectors of one tenant see it.
 #[derive(Clone, Debug)]
@@ -20,6 +24,10 @@ struct Budget {
     used: usize,
     /// Has no zeros.
     by_holder: BTreeMap<(TenantId, Need), usize>,
+    /// The sum of `buffered_by_tenant`, and at most `MAX_BUFFER_BYTES`.
+    buffered: usize,
+    /// Has no zeros.
+    buffered_by_tenant: BTreeMap<TenantId, usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +42,13 @@ enum Need {
 pub(crate) struct SocketPermit {
     sockets: Sockets,
     need: Need,
+}
+
+/// The right to hold some received bytes.
+#[derive(Debug)]
+pub(crate) struct ReceiveBuffer {
+    sockets: Sockets,
+    bytes: usize,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -57,6 +72,8 @@ impl Sockets {
             limit,
             used: 0,
             by_holder: BTreeMap::new(),
+            buffered: 0,
+            buffered_by_tenant: BTreeMap::new(),
         };
         Self {
             budget: Arc::new(Mutex::new(budget)),
@@ -95,6 +112,12 @@ impl Sockets {
             return None;
         }
         Some(self.take(&mut budget, Need::Spare))
+    }
+
+    /// It is empty at first.
+    pub(crate) fn receive_buffer(&self) -> ReceiveBuffer {
+        let sockets = self.clone();
+        ReceiveBuffer { sockets, bytes: 0 }
     }
 
     fn take(&self, budget: &mut Budget, need: Need) -> SocketPermit {
@@ -136,6 +159,39 @@ impl Drop for SocketPermit {
     }
 }
 
+impl ReceiveBuffer {
+    /// Returns false, and changes nothing, if there is no room to grow. A tenant may hold as much as
+    /// it leaves free, and its further buffers must leave some of that to smaller ones.
+    pub(crate) fn resize(&mut self, bytes: usize) -> bool {
+        if bytes == self.bytes {
+            return true;
+        }
+        let tenant = self.sockets.tenant;
+        let mut budget = self.sockets.budget.lock();
+        let siblings = budget.buffered_by_tenant.get(&tenant).copied().unwrap_or(0) - self.bytes;
+        let own = siblings + bytes;
+        let total = budget.buffered - self.bytes + bytes;
+        let margin = bytes.min(siblings);
+        if bytes > self.bytes && total + own + margin > MAX_BUFFER_BYTES {
+            return false;
+        }
+        budget.buffered = total;
+        if own == 0 {
+            budget.buffered_by_tenant.remove(&tenant);
+        } else {
+            budget.buffered_by_tenant.insert(tenant, own);
+        }
+        self.bytes = bytes;
+        true
+    }
+}
+
+impl Drop for ReceiveBuffer {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::iter::from_fn;
@@ -156,5 +212,25 @@ mod tests {
         drop(spare);
         drop(necessary);
         assert_eq!(Vec::from_iter(from_fn(|| node.acquire().ok())).len(), 120);
+    }
+
+    #[test]
+    fn buffers_of_one_tenant_leave_room_for_smaller_ones_and_for_another_tenant() {
+        let flood = Sockets::new(0);
+        let other = flood.of_tenant(TenantId::new(1));
+        let take = |sockets: &Sockets, mebibytes: usize| {
+            let mut buffer = sockets.receive_buffer();
+            buffer.resize(mebibytes << 20).then_some(buffer)
+        };
+        let large = Vec::from_iter(from_fn(|| take(&flood, 64)));
+        assert_eq!(large.len(), 1);
+        let small = Vec::from_iter(from_fn(|| take(&flood, 1)));
+        assert_eq!(small.len(), 63);
+        assert!(take(&other, 64).is_some());
+
+        drop(large);
+        drop(small);
+        assert!(flood.budget.lock().buffered_by_tenant.is_empty());
+        assert!(take(&flood, 64).is_some());
     }
 }

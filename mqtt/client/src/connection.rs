@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use quorate_model::retained::QoS;
-use quorate_mqtt::codec::frame::{Frame, MAX_FIXED_HEADER_BYTES, Split, split};
+use quorate_mqtt::codec::frame::{Frame, Split, split};
 use quorate_mqtt::codec::lenient::{decode_from_server, salvage_publish};
 use quorate_mqtt::codec::{
     DecodeError, SubscriptionIds, UserProperties, encode, encode_within, write_properties,
@@ -33,7 +33,9 @@ use crate::error::{Error, invalid, lost, refused, timed_out};
 
 /// The largest packet in either direction. An MQTT 3 server cannot be told, and may send larger ones.
 pub const MAX_PACKET_BYTES: usize = 64 << 20;
-/// How much of a larger packet is kept. It includes any topic and the packet ID.
+/// Fits any topic or reason string. Only a PUBLISH has a reason to be larger.
+pub const SMALL_PACKET_BYTES: usize = 128 << 10;
+/// The most that is kept of an oversized packet. It includes any topic and the packet ID.
 const OVERSIZED_HEAD_BYTES: usize = 1 << 20;
 const READ_BYTES: usize = 16 << 10;
 /// Tokio makes a task yield after 128 operations, but one read can bring millions of packets. This
@@ -42,6 +44,9 @@ const PACKETS_PER_OPERATION: usize = 64;
 /// Publishing pauses while this much output is unwritten, or this many requests are unanswered.
 const MAX_UNSENT_BYTES: usize = 64 << 10;
 const MAX_PENDING: usize = 1_024;
+/// Reading pauses while this much of the output is replies. That is a PUBACK for every packet ID, so
+/// a server gets there only by sending without reading.
+const MAX_UNSENT_REPLY_BYTES: usize = 256 << 10;
 /// Replaces `MAX_PENDING` for a bridge to Quorate, which recognises the messages that are repeated
 /// after a lost connection.
 pub const MAX_BRIDGE_PENDING: usize = 16_384;
@@ -104,9 +109,15 @@ pub struct Connection {
     reader: ReadHalf<Box<dyn Stream>>,
     writer: WriteHalf<Box<dyn Stream>>,
     input: BytesMut,
+    /// A larger packet is oversized. At least `SMALL_PACKET_BYTES`.
+    max_incoming_bytes: usize,
+    /// Reading pauses while `large_packet_bytes` exceeds this.
+    allowed_bytes: usize,
     /// The head of an oversized packet, and how many of its bytes are still to be discarded.
     oversized: Option<(OwnedFrame, usize)>,
     output: Vec<u8>,
+    /// At least the part of `output` that is not requests, which have their own flow control.
+    reply_bytes: usize,
     /// Whether `output`, or the TLS stream, holds bytes that have not reached the socket.
     unflushed: bool,
     state: State,
@@ -137,6 +148,7 @@ pub struct Connection {
 
 impl Connection {
     /// Connects and waits for the CONNACK. The fields of `connect` must fit into MQTT strings.
+    /// Its Maximum Packet Size also applies with MQTT 3, and defaults to [`MAX_PACKET_BYTES`].
     pub async fn open(endpoint: &Endpoint, connect: Connect<'_>) -> Result<Self, Error> {
         Self::open_in_time(endpoint, None, connect).await
     }
@@ -167,12 +179,19 @@ impl Connection {
         mut connect: Connect<'_>,
     ) -> Result<Self, Error> {
         let (reader, writer) = tokio::io::split(endpoint.open(addresses).await?);
+        let wanted = connect.maximum_packet_size;
+        let wanted = wanted.map_or(MAX_PACKET_BYTES, |bytes| bytes.get() as usize);
+        let max_incoming_bytes = wanted.clamp(SMALL_PACKET_BYTES, MAX_PACKET_BYTES);
         let mut connection = Self {
             reader,
             writer,
             input: BytesMut::new(),
+            // For the CONNACK.
+            max_incoming_bytes: SMALL_PACKET_BYTES,
+            allowed_bytes: MAX_PACKET_BYTES,
             oversized: None,
             output: Vec::new(),
+            reply_bytes: 0,
             unflushed: false,
             state: State::Connecting,
             version: connect.version,
@@ -197,11 +216,12 @@ impl Connection {
             received_bytes: 0,
             uncharged_packets: 0,
         };
-        connect.maximum_packet_size = NonZeroU32::new(MAX_PACKET_BYTES as u32);
+        connect.maximum_packet_size = NonZeroU32::new(max_incoming_bytes as u32);
         connection.queue(&Packet::Connect(connect));
         while connection.state == State::Connecting {
             connection.next().await?;
         }
+        connection.max_incoming_bytes = max_incoming_bytes;
         Ok(connection)
     }
 
@@ -242,6 +262,31 @@ impl Connection {
     /// Whether a packet has begun to arrive, and [`next`](Self::next) has not handled it yet.
     pub fn is_receiving(&self) -> bool {
         !self.input.is_empty() || self.oversized.is_some()
+    }
+
+    /// The memory that the partly received packet needs, or 0 if it is a small one.
+    pub fn large_packet_bytes(&self) -> usize {
+        let bytes = if self.oversized.is_some() {
+            self.oversized_head_bytes()
+        } else {
+            match split(&self.input, self.max_incoming_bytes) {
+                Ok(Split::Partial { total: Some(total) }) => total,
+                Err(DecodeError::TooLarge { .. }) => self.oversized_head_bytes(),
+                _ => 0,
+            }
+        };
+        if bytes > SMALL_PACKET_BYTES { bytes } else { 0 }
+    }
+
+    /// From now on, [`next`](Self::next) returns when [`large_packet_bytes`](Self::large_packet_bytes)
+    /// comes to exceed `bytes`, and reads no more until that much is allowed.
+    pub const fn allow_large_packet(&mut self, bytes: usize) {
+        self.allowed_bytes = bytes;
+    }
+
+    /// Whether a packet is larger than has been allowed.
+    pub fn awaits_allowance(&self) -> bool {
+        self.large_packet_bytes() > self.allowed_bytes
     }
 
     /// Whether all output is written, and all flows are complete.
@@ -345,25 +390,37 @@ impl Connection {
             consume_budget().await;
             self.uncharged_packets = 0;
         }
+        let mut has_read = false;
         loop {
             if let Some(frame) = self.take_frame()? {
                 self.uncharged_packets += 1;
+                if frame.body.len() > SMALL_PACKET_BYTES {
+                    // Otherwise the input would keep the frame's allocation.
+                    self.input = BytesMut::from(&self.input[..]);
+                }
                 return self.handle_frame(&frame);
             }
             let deadline = self.check_timers()?;
             let was_accepted = self.state != State::Connecting;
-            // A server that sends without reading must not make the acknowledgements pile up.
-            let may_read = self.output.len() < MAX_PACKET_BYTES;
+            let awaits_allowance = self.awaits_allowance();
+            if awaits_allowance && has_read {
+                return Ok(None);
+            }
+            self.reply_bytes = self.reply_bytes.min(self.output.len());
+            let may_read = !awaits_allowance && self.reply_bytes < MAX_UNSENT_REPLY_BYTES;
             self.input.reserve(READ_BYTES);
+            // The spare capacity behind a large packet could hold all of the next one.
+            let mut reader = (&mut self.reader).take(SMALL_PACKET_BYTES as u64);
             tokio::select! {
                 result = flush(&mut self.writer, &mut self.output), if self.unflushed => {
                     result.map_err(|error| lost(error, was_accepted))?;
                     self.unflushed = false;
                     return Ok(None);
                 }
-                result = self.reader.read_buf(&mut self.input), if may_read => match result {
+                result = reader.read_buf(&mut self.input), if may_read => match result {
                     Ok(0) => return Err(lost("closed by the server", was_accepted)),
                     Ok(count) => {
+                        has_read = true;
                         self.is_silent = false;
                         self.received_bytes += count as u64;
                     }
@@ -417,7 +474,9 @@ impl Connection {
 
     fn queue(&mut self, packet: &Packet<'_>) {
         if self.state != State::Closing {
+            let start = self.output.len();
             encode(self.version, packet, &mut self.output);
+            self.reply_bytes = self.reply_bytes.min(start) + self.output.len() - start;
             self.unflushed = true;
         }
     }
@@ -476,21 +535,23 @@ impl Connection {
         if self.oversized.is_some() {
             return Ok(self.skip_oversized());
         }
-        let (frame, len) = match split(&self.input, MAX_PACKET_BYTES) {
+        let (frame, len) = match split(&self.input, self.max_incoming_bytes) {
             Ok(Split::Complete { frame, len }) => (frame, len),
             Ok(Split::Partial { .. }) => return Ok(None),
             Err(error @ DecodeError::TooLarge { bytes, .. }) if self.state != State::Connecting => {
-                if self.input.len() < OVERSIZED_HEAD_BYTES {
+                let head_bytes = self.oversized_head_bytes();
+                if self.input.len() < head_bytes {
                     return Ok(None);
                 }
-                let head = self.input.split_to(OVERSIZED_HEAD_BYTES).freeze();
+                let head = self.input.split_to(head_bytes).freeze();
+                // Only the last byte of the remaining length lacks the high bit.
+                let continued = head[1..].iter().take_while(|byte| **byte >= 0x80).count();
                 let frame = OwnedFrame {
                     first_byte: head[0],
-                    // A remaining length of this size takes all four bytes.
-                    body: head.slice(MAX_FIXED_HEADER_BYTES..),
+                    body: head.slice(continued + 2..),
                     truncation: Some(error),
                 };
-                self.oversized = Some((frame, bytes - OVERSIZED_HEAD_BYTES));
+                self.oversized = Some((frame, bytes - head_bytes));
                 return Ok(self.skip_oversized());
             }
             Err(error) => return Err(invalid(error)),
@@ -503,6 +564,10 @@ impl Connection {
             body: self.input.split_to(body_bytes).freeze(),
             truncation: None,
         }))
+    }
+
+    fn oversized_head_bytes(&self) -> usize {
+        OVERSIZED_HEAD_BYTES.min(self.max_incoming_bytes)
     }
 
     /// Discards what has arrived of the oversized packet, and returns its head once that is all.
@@ -691,5 +756,6 @@ async fn flush(writer: &mut WriteHalf<Box<dyn Stream>>, output: &mut Vec<u8>) ->
         }
         output.drain(..written);
     }
+    output.shrink_to(2 * MAX_UNSENT_BYTES);
     writer.flush().await
 }

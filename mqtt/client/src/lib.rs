@@ -8,6 +8,8 @@ mod connection;
 mod endpoint;
 mod error;
 
-pub use self::connection::{Connection, Damage, MAX_BRIDGE_PENDING, MAX_PACKET_BYTES, Message};
+pub use self::connection::{
+    Connection, Damage, MAX_BRIDGE_PENDING, MAX_PACKET_BYTES, Message, SMALL_PACKET_BYTES,
+};
 pub use self::endpoint::Endpoint;
 pub use self::error::Error;

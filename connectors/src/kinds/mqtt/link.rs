@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_client::{Connection, Error};
+use quorate_client::{Connection, Error, SMALL_PACKET_BYTES};
 use quorate_model::ids::Offset;
 use quorate_model::retained::QoS;
 use quorate_mqtt::codec::parse_properties;
@@ -362,7 +362,7 @@ async fn connect(
     sockets: &Sockets,
 ) -> Result<(Connection, SocketPermit), Unavailable> {
     let permit = sockets.acquire()?;
-    let connection = dialer.connect(None).await?;
+    let connection = dialer.connect(None, SMALL_PACKET_BYTES).await?;
     if connection.max_qos() == QoS::AtMostOnce {
         return Err(Unavailable::new(
             "the broker allows only QoS 0, so it cannot confirm a message",

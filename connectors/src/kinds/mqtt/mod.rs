@@ -14,7 +14,7 @@ mod tests;
 #[cfg(test)]
 mod tls_tests;
 
-use std::num::NonZeroU16;
+use std::num::{NonZeroU16, NonZeroU32};
 
 use quorate_client::{Connection, Endpoint, Error};
 use quorate_model::object::ConnectorSpec;
@@ -158,8 +158,13 @@ struct Dialer {
 }
 
 impl Dialer {
-    /// Without an expiry interval, any existing session is discarded.
-    async fn connect(&self, session_expiry_s: Option<u32>) -> Result<Connection, Error> {
+    /// Without an expiry interval, any existing session is discarded. The connection reads no large
+    /// packet until it is allowed to.
+    async fn connect(
+        &self,
+        session_expiry_s: Option<u32>,
+        max_packet_bytes: usize,
+    ) -> Result<Connection, Error> {
         let endpoint = &self.endpoint;
         let addresses = self.reach.resolve(&endpoint.host, endpoint.port).await;
         let addresses = addresses.map_err(|error| Error::Connect(endpoint.to_string(), error))?;
@@ -172,10 +177,13 @@ impl Dialer {
             user_name: self.username.as_deref(),
             password: self.password.as_deref().map(str::as_bytes),
             receive_maximum: NonZeroU16::new(MAX_SOURCE_BATCH),
+            maximum_packet_size: NonZeroU32::new(max_packet_bytes as u32),
             user_properties: UserProperties::build([cluster_id], &mut buffer),
             ..Connect::new(self.version, &self.client_id)
         };
-        Connection::open_at(endpoint, &addresses, connect).await
+        let mut connection = Connection::open_at(endpoint, &addresses, connect).await?;
+        connection.allow_large_packet(0);
+        Ok(connection)
     }
 }
 

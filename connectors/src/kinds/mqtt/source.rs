@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_client::{Connection, Damage, Error, Message};
+use quorate_client::{Connection, Damage, Error, MAX_PACKET_BYTES, Message, SMALL_PACKET_BYTES};
 use quorate_model::object::{published_topic, stored_filter};
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
@@ -13,7 +13,7 @@ use quorate_model::topic::reserved::object_topic;
 use quorate_mqtt::codec::{DecodeError, UserProperties, parse_properties, write_properties};
 use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
 use quorate_mqtt::packet_id::PacketId;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
     Bridge, CLIENT_ID, MAX_SOURCE_BATCH, SESSION_EXPIRY, history_of, replace_prefix,
@@ -23,7 +23,7 @@ use crate::contract::{Attempt, Incoming, IncomingMessage, OpenedSource, Source, 
 use crate::loop_guard::LoopGuard;
 use crate::message_id::{MessageId, ORIGIN, ORIGIN_SINCE_VERSION};
 use crate::settings::{InvalidSetting, Settings, TIMEOUT};
-use crate::sockets::SocketPermit;
+use crate::sockets::{ReceiveBuffer, SocketPermit};
 
 const MAX_SOURCE_BATCH_BYTES: usize = 1 << 20;
 /// A source pings a broker that has sent nothing for this long.
@@ -36,6 +36,8 @@ const RESUBSCRIBE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long `start` waits for SUBACKs that are behind messages, unless the timeout is short.
 const MAX_START_WAIT: Duration = Duration::from_secs(5);
 const MIN_START_WAIT: Duration = Duration::from_millis(10);
+/// How often a source that waits for the node's budget asks again.
+const BUDGET_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A filter that the broker has not accepted on this connection.
 struct Unconfirmed<'a> {
@@ -56,6 +58,8 @@ struct MqttSource<'a> {
     unacknowledged: VecDeque<Message>,
     /// The size of `unacknowledged` when the batch was collected.
     batch_bytes: usize,
+    /// Covers the batch and a large packet that is arriving, in whole multiples of a small packet.
+    buffer: ReceiveBuffer,
     /// All filters that the session may have. They are the source's position, which is saved before
     /// the first SUBSCRIBE, so that a later worker knows what to unsubscribe from.
     subscribed: Vec<String>,
@@ -84,7 +88,7 @@ pub(super) fn open_source(settings: &Settings, position: String) -> OpenedSource
         let is_persistent = !is_connection_test || settings.get(CLIENT_ID).is_some();
         let connection = bridge
             .dialer
-            .connect(is_persistent.then_some(expiry_s))
+            .connect(is_persistent.then_some(expiry_s), MAX_PACKET_BYTES)
             .await?;
         let mut subscribed: Vec<String> = serde_json::from_str(&position).unwrap_or_default();
         if !connection.is_session_present() && !subscribed.is_empty() {
@@ -106,6 +110,7 @@ pub(super) fn open_source(settings: &Settings, position: String) -> OpenedSource
             connection: Some(connection),
             unacknowledged: VecDeque::new(),
             batch_bytes: 0,
+            buffer: settings.context.sockets.receive_buffer(),
             subscribed,
             unconfirmed: Vec::new(),
             next_subscribe: Instant::now(),
@@ -178,8 +183,27 @@ impl MqttSource<'_> {
             .filter_map(|entry| entry.refusal.as_ref())
     }
 
+    /// Returns whether the node's budget lets the source go on reading. A packet is charged in full
+    /// before it is read, so that sources never wait for each other with half of one.
+    fn resize_buffer(&mut self) -> Result<bool, Unavailable> {
+        let packet_bytes = self.connection()?.large_packet_bytes();
+        let bytes = self.batch_bytes + packet_bytes;
+        let has_room = self.buffer.resize(bytes - bytes % SMALL_PACKET_BYTES);
+        let allowed = if has_room { packet_bytes } else { 0 };
+        self.connection()?.allow_large_packet(allowed);
+        Ok(has_room)
+    }
+
     /// Makes any progress on the connection. Cancel safe.
     async fn poll(&mut self) -> Result<(), Unavailable> {
+        if !self.resize_buffer()? {
+            let keeping_alive = self.connection()?.keep_alive();
+            let has_failed = timeout(BUDGET_INTERVAL, keeping_alive).await.is_ok();
+            if has_failed {
+                return Err(Unavailable::new("connection lost while waiting for memory"));
+            }
+            return Ok(());
+        }
         let progress = self.connection()?.next().await;
         match progress {
             Ok(Some(message)) => {
@@ -244,6 +268,10 @@ impl MqttSource<'_> {
             }
             let outage = if is_responsive {
                 self.refusals().next().cloned()
+            } else if self.connection()?.awaits_allowance() {
+                Some(Unavailable::new(
+                    "a large message waits for memory that other sources of this node hold",
+                ))
             } else {
                 Some(Unavailable::new("the broker does not respond"))
             };
@@ -425,7 +453,8 @@ impl Source for MqttSource<'_> {
             }
             // A session under a configured client ID may already be another source's.
             if is_deleted && self.bridge.settings.get(CLIENT_ID).is_none() {
-                self.bridge.dialer.connect(None).await?.close().await?;
+                let connecting = self.bridge.dialer.connect(None, SMALL_PACKET_BYTES);
+                connecting.await?.close().await?;
             }
             Ok(())
         })

@@ -1,5 +1,6 @@
 //! The link and the source against a scripted broker.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -486,7 +487,7 @@ async fn next_message(connection: &mut Connection) -> Result<quorate_client::Mes
 #[tokio::test]
 async fn client_keeps_no_more_of_a_packet_than_its_limit() {
     let connect = Connect {
-        maximum_packet_size: std::num::NonZeroU32::new(128 << 10),
+        maximum_packet_size: NonZeroU32::new(128 << 10),
         ..Connect::new(Version::V5, "bridge")
     };
     let (mut connection, mut stream) = connected(connect).await;
@@ -515,4 +516,51 @@ async fn client_stops_reading_from_a_broker_that_reads_no_acknowledgements() {
     time::pause();
     let result = next_message(&mut connection).await;
     assert!(matches!(result, Err(Error::TimedOut(_))), "{result:?}");
+}
+
+#[tokio::test]
+async fn source_reads_a_large_message_only_once_the_budget_has_room() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let spec = ConnectorSpec {
+        url: format!("mqtt://{}", listener.local_addr().unwrap()),
+        ..ConnectorSpec::default()
+    };
+    let sockets = Sockets::new(1);
+    let mut other = sockets.receive_buffer();
+    assert!(other.resize(128 << 20));
+    let context = Context::for_connection_test(Tenancy::of_default(), sockets.clone());
+    let topics = [TopicFilter::new("t").unwrap()];
+    let settings = Settings::new(&spec, &Options::default(), &topics, context).unwrap();
+    let opening = open_source(&settings, String::new()).unwrap();
+    let (source, mut stream) = tokio::join!(opening, admit(&listener));
+    let mut source = source.unwrap();
+    let large = raw_publish(2, b"t", b"", &vec![0; 2 << 20]);
+    let (head, rest) = large.split_at(100);
+    let first = [raw_publish(1, b"t", b"", b"small").as_slice(), head].concat();
+    stream.write_all(&first).await.unwrap();
+    assert_eq!(source.receive().await.unwrap().len(), 1);
+    source.acknowledge(1);
+
+    time::pause();
+    assert!(source.receive().await.unwrap().is_empty());
+    assert!(source.partial_outage().unwrap().reason.contains("memory"));
+
+    time::resume();
+    drop(other);
+    let receive = async {
+        loop {
+            if let Some(incoming) = source.receive().await.unwrap().pop() {
+                break incoming;
+            }
+        }
+    };
+    let (written, incoming) = tokio::join!(stream.write_all(rest), receive);
+    written.unwrap();
+    assert!(matches!(incoming, Incoming::Message(message) if message.payload.len() == 2 << 20));
+
+    // The message is charged until the source asks for the next batch.
+    assert!(!sockets.receive_buffer().resize(128 << 20));
+    source.acknowledge(1);
+    assert!(source.receive().now_or_never().is_none());
+    assert!(sockets.receive_buffer().resize(128 << 20));
 }
