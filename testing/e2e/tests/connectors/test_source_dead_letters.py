@@ -119,3 +119,16 @@ def test_message_over_the_retained_quota_does_not_stop_a_source(rig):
     rig.publish("later")
     source.wait_for_worker(delivered=2, rejected=1, state="running")
     rig.assert_dead_letters(source, "/excess.* cannot be retained")
+
+
+def test_retried_dead_letter_does_not_replace_a_newer_retained_message(rig, source):
+    rig.publish("old", retain=True)
+    source.wait_for_worker(rejected=1)
+    allow(source, rig.topic)
+    rig.publish("new", retain=True)
+    source.wait_for_worker(delivered=1)
+    source.run("dead-letters", retry=True)
+    source.wait_for_worker(delivered=2)
+    assert stored(source) == [b"new", b"old"]
+    [retained] = rig.subscriber(rig.topic, source.node.mqtt_port).receive(1)
+    assert retained.payload == b"new"
