@@ -16,6 +16,7 @@ use quorate_model::tenant::{TenantId, plain};
 use quorate_model::topic::name::TopicName;
 use tokio::time::{Instant, sleep};
 
+use super::retained::RetainedOrder;
 use crate::contract::{Incoming, IncomingMessage, Unavailable};
 use crate::publisher::{Publisher, Step};
 use crate::settings::Context;
@@ -40,6 +41,8 @@ pub(super) struct DeadLetters<'a> {
     pub(super) status: Arc<Mutex<Status>>,
     /// The hash of a large message that is partly stored, and the number of those parts.
     pub(super) partial: Option<(u64, usize)>,
+    /// Locked while messages are published, so that a retry and a newer message do not cross.
+    pub(super) retained: Arc<tokio::sync::Mutex<RetainedOrder>>,
 }
 
 impl DeadLetters<'_> {
@@ -178,8 +181,7 @@ impl DeadLetters<'_> {
     }
 
     async fn retry_batch(&self, log: &SinkLog) -> Result<(), Unavailable> {
-        let (offsets, messages) = self.read_retries().await?;
-        let batch: Vec<&Incoming> = messages.iter().collect();
+        let (offsets, mut batch) = self.read_retries().await?;
         let mut publisher = Publisher::new(self.host, self.context.source_principal());
         let mut outcomes = ObjectOutcomes {
             id: self.source,
@@ -188,7 +190,7 @@ impl DeadLetters<'_> {
         let mut next = 0;
         let mut result = Ok(());
         while next < batch.len() && result.is_ok() && !self.context.stop.is_cancelled() {
-            match publisher.step(&batch[next..]).await {
+            match self.retry_step(&mut publisher, &mut batch[next..]).await {
                 Ok(Step::Published(count)) => {
                     outcomes.acked.extend(&offsets[next..next + count]);
                     self.status.lock().delivered += count as u64;
@@ -209,6 +211,24 @@ impl DeadLetters<'_> {
             log.commit(0, outcomes).await;
         }
         result
+    }
+
+    async fn retry_step(
+        &self,
+        publisher: &mut Publisher<'_>,
+        letters: &mut [Incoming],
+    ) -> Result<Step, Unavailable> {
+        let mut retained = self.retained.lock().await;
+        let mut batch: Vec<&Incoming> = Vec::new();
+        for letter in letters.iter_mut().take(publisher.window()) {
+            retained.prepare_retry(letter);
+            batch.push(letter);
+        }
+        let step = publisher.step(&batch).await?;
+        if let Step::Published(count) = &step {
+            retained.on_retried(&batch[..*count]);
+        }
+        Ok(step)
     }
 
     async fn read_retries(&self) -> Result<(Vec<Offset>, Vec<Incoming>), Unavailable> {

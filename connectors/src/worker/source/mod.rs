@@ -2,10 +2,12 @@
 //! after Quorate has acknowledged it or stored it as a dead letter.
 
 mod dead_letters;
+mod retained;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::ObjectId;
@@ -69,6 +71,7 @@ impl<'a> SourceWorker<'a> {
                 context: &settings.context,
                 status: retrier.shared_status(),
                 partial: None,
+                retained: Arc::default(),
             },
             retrier,
             timeout: settings.duration(TIMEOUT)?,
@@ -221,7 +224,7 @@ impl<'a> SourceWorker<'a> {
         let mut next = 0;
         let mut result = Ok(());
         while next < batch.len() && !self.settings.is_stopping() {
-            let count = match self.publisher.step(&batch[next..]).await {
+            let count = match self.step(&batch[next..]).await {
                 Ok(Step::Published(count)) => {
                     self.retrier.status().delivered += count as u64;
                     count
@@ -266,6 +269,17 @@ impl<'a> SourceWorker<'a> {
         let stored = self.store_rejected(&rejected, unsettled).await;
         self.is_blocked = stored.is_err();
         stored.and(result)
+    }
+
+    async fn step(&mut self, batch: &[&Incoming]) -> Result<Step, Unavailable> {
+        let mut retained = self.dead_letters.retained.lock().await;
+        let step = self.publisher.step(batch).await?;
+        match &step {
+            Step::Published(count) => retained.on_published(&batch[..*count]),
+            Step::Rejected(_) if !self.skips_rejected => retained.on_rejected(batch[0]),
+            Step::Rejected(_) | Step::Skipped => {}
+        }
+        Ok(step)
     }
 
     /// `rejected` has keys of `unsettled`, each with its reason.
