@@ -1,11 +1,13 @@
 """The Kafka sink and source."""
 
 import base64
+import contextlib
 import gzip
 import json
 import re
 import secrets
 import signal
+import socketserver
 import struct
 import threading
 import time
@@ -961,3 +963,61 @@ def test_two_way_bridge_does_not_loop(rig, kafka):
     assert sorted(read_values(rig, kafka)) == sorted(numbered(20))
     rig.publish("end")
     assert sorted(subscriber.receive_until(b"end")) == sorted(numbered(20))
+
+
+class CrowdedBroker(socketserver.StreamRequestHandler):
+    """Lets a producer start. It names `server.brokers` brokers and an invalid topic."""
+
+    METADATA, API_VERSIONS, INIT_PRODUCER_ID = 3, 18, 22
+    UNSUPPORTED_VERSION = 35
+
+    def handle(self):
+        with contextlib.suppress(ConnectionError):
+            while length := self.rfile.read(4):
+                request = self.rfile.read(int.from_bytes(length))
+                key, version, correlation = struct.unpack_from(">hhi", request)
+                if key == self.API_VERSIONS:
+                    body = self.versions(version)
+                elif key == self.INIT_PRODUCER_ID:
+                    body = struct.pack(">ihqh", 0, 0, 1, 0)
+                else:
+                    body = self.metadata()
+                self.wfile.write(struct.pack(">ii", 4 + len(body), correlation) + body)
+
+    def versions(self, version):
+        error = self.UNSUPPORTED_VERSION if version else 0
+        keys = [self.METADATA, self.API_VERSIONS, self.INIT_PRODUCER_ID]
+        ranges = b"".join(struct.pack(">3h", key, 0, 0) for key in keys)
+        return struct.pack(">hi", error, len(keys)) + ranges
+
+    def metadata(self):
+        host = struct.pack(">h", len(HOST)) + HOST.encode()
+        port = struct.pack(">i", self.server.server_address[1])
+        brokers = [struct.pack(">i", n) + host + port for n in range(self.server.brokers)]
+        partition = struct.pack(">h6i", 0, 0, 0, 1, 0, 1, 0)
+        topic = struct.pack(">hh1si", 0, 1, b"\xff", 1) + partition
+        return struct.pack(">i", len(brokers)) + b"".join(brokers) + struct.pack(">i", 1) + topic
+
+
+@contextlib.contextmanager
+def crowded_broker(brokers):
+    with socketserver.ThreadingTCPServer((HOST, 0), CrowdedBroker) as server:
+        server.daemon_threads = True
+        server.brokers = brokers
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"kafka://{HOST}:{server.server_address[1]}/t"
+        server.shutdown()
+
+
+def test_topic_name_that_is_not_utf8_is_ignored(rig):
+    with crowded_broker(1) as url:
+        rig.assert_refused("no topic `t`", url)
+
+
+def test_client_opens_no_more_descriptors_than_the_budget_allows(rig):
+    node = rig.other_node()
+    with crowded_broker(3_000) as url, pytest.raises(CommandFailed, match="their connections"):
+        rig.sink(url, node=node)
+    # The kernel's table never shrinks. The pipes of all brokers would take 6,000 entries.
+    status = Path(f"/proc/{node.process.pid}/status").read_text()
+    assert int(re.search(r"FDSize:\s*(\d+)", status)[1]) <= 4_096
