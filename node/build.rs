@@ -4,10 +4,11 @@
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-/// Replaced by `decompress.rs` and `damage.rs` in `connectors/src/kinds/kafka/client/`.
-const WRAPPED_KAFKA_FUNCTIONS: [&str; 9] = [
+/// Replaced by `brokers.rs`, `decompress.rs` and `damage.rs` in `connectors/src/kinds/kafka/client/`.
+const WRAPPED_KAFKA_FUNCTIONS: [&str; 10] = [
     "rd_gz_decompress",
     "rd_kafka_broker_fetch_toppars",
+    "rd_kafka_broker_update",
     "rd_kafka_event_error",
     "rd_kafka_lz4_decompress",
     "rd_kafka_snappy_java_uncompress",

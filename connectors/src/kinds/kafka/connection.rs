@@ -28,6 +28,8 @@ pub(super) struct Connection {
     pub(super) properties: Vec<(&'static str, String)>,
     pub(super) tokens: Option<Arc<TokenEndpoint>>,
     pub(super) sockets: Sockets,
+    /// In the URL.
+    pub(super) addresses: usize,
     pub(super) connector: String,
 }
 
@@ -40,6 +42,7 @@ impl Connection {
             properties: vec![("bootstrap.servers", bootstrap_servers(settings))],
             tokens: None,
             sockets: settings.context.sockets.clone(),
+            addresses: settings.url.addresses(9092).count(),
             connector: settings.context.full_name(),
         };
         let has_tls = settings.tls("kafkas")?.is_some();

@@ -35,6 +35,8 @@ pub(super) struct Events {
     sockets: Sockets,
     /// The context is dropped after the client has closed its connections.
     permits: Mutex<Vec<SocketPermit>>,
+    /// Whether the budget has ever been too small for the brokers.
+    was_refused: AtomicBool,
     last_error: Mutex<String>,
     outage: Notify,
     /// An outage was reported, and no broker has responded since. Only a producer clears this.
@@ -51,12 +53,14 @@ impl Events {
             tokens: connection.tokens.clone(),
             sockets: connection.sockets.clone(),
             permits: Mutex::default(),
+            was_refused: AtomicBool::new(false),
             last_error: Mutex::new(NO_ANSWER.into()),
             outage: Notify::new(),
             is_down: AtomicBool::new(false),
             warned_at: Mutex::default(),
         };
-        events.reserve_sockets(0)?;
+        // Each address in the URL gets a thread and a pipe at once.
+        events.reserve_sockets(connection.addresses.saturating_sub(1))?;
         Ok(events)
     }
 
@@ -65,10 +69,17 @@ impl Events {
         let mut permits = self.permits.lock();
         let mut added = Vec::new();
         for _ in permits.len()..(brokers + 1) * DESCRIPTORS_PER_BROKER {
-            added.push(self.sockets.acquire()?);
+            let permit = self.sockets.acquire();
+            self.was_refused
+                .fetch_or(permit.is_err(), Ordering::Relaxed);
+            added.push(permit?);
         }
         permits.append(&mut added);
         Ok(())
+    }
+
+    pub(super) fn was_refused(&self) -> bool {
+        self.was_refused.load(Ordering::Relaxed)
     }
 
     /// Stops waiting for `work` when no broker can be reached, or a login fails. librdkafka itself

@@ -11,9 +11,11 @@
 //! - `damage`: holds back a partition whose next batch fails its CRC.
 //! - `retention`: finds the offsets that Kafka deleted before they were read.
 //! - `decompress`: bounds the memory of compressed batches.
+//! - `brokers`: keeps a client's brokers within the node's budget of connections.
 //! - `thread`: keeps librdkafka's blocking calls off the runtime.
 //! - `events`: receives its errors, logs and requests for tokens.
 
+mod brokers;
 mod damage;
 mod decompress;
 mod events;

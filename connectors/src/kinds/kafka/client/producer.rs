@@ -7,12 +7,15 @@
 //! stored record.
 
 use std::collections::{HashMap, HashSet};
+use std::ffi::CStr;
+use std::ptr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::metadata::MetadataTopic;
 use rdkafka::producer::{
     BaseProducer, BaseRecord, DeliveryResult, Producer as _, ProducerContext, PurgeConfig,
 };
@@ -144,6 +147,11 @@ impl Producer {
 
     pub(super) fn failure(&self) -> Option<(Code, String)> {
         self.client.client().fatal_error()
+    }
+
+    /// Whether the node's budget has kept it from starting. It then has no records.
+    pub(super) async fn is_refused(&self) -> bool {
+        self.events().was_refused() && self.topics.lock().await.listing.is_empty()
     }
 
     /// Lists all topics. Asking for one by name could create it, which only `fixed` may be.
@@ -354,7 +362,7 @@ fn list_topics(client: &BaseProducer<Events>, fixed: Option<&str>) -> Result<Lis
     Ok(listing)
 }
 
-/// Leaves out a topic without partitions.
+/// Leaves out a topic without partitions or a valid name.
 fn look_up(client: &BaseProducer<Events>, topic: Option<&str>) -> Result<Listing, Unavailable> {
     let events = client.context();
     let metadata = client.client().fetch_metadata(topic, LOOKUP_TIMEOUT);
@@ -363,13 +371,27 @@ fn look_up(client: &BaseProducer<Events>, topic: Option<&str>) -> Result<Listing
     events.reserve_sockets(metadata.brokers().len())?;
     let mut listing = Listing::new();
     for topic in metadata.topics() {
-        if !topic.partitions().is_empty() {
+        if !topic.partitions().is_empty()
+            && let Some(name) = name_of(topic)
+        {
             let listed = Topic {
                 partitions: topic.partitions().len() as u32,
                 max_bytes: None,
             };
-            listing.insert(topic.name().to_owned(), listed);
+            listing.insert(name.to_owned(), listed);
         }
     }
     Ok(listing)
+}
+
+/// rdkafka's own accessor panics at a name that is not UTF-8.
+fn name_of(topic: &MetadataTopic) -> Option<&str> {
+    let raw = ptr::from_ref(topic).cast::<rdkafka_sys::rd_kafka_metadata_topic>();
+    // SAFETY: rdkafka makes the reference by the opposite cast.
+    let name = unsafe { (*raw).topic };
+    if name.is_null() {
+        return None;
+    }
+    // SAFETY: The name ends with NUL, and lives as long as the topic.
+    unsafe { CStr::from_ptr(name) }.to_str().ok()
 }

@@ -131,7 +131,9 @@ impl Sink for KafkaSink<'_> {
             let fixed = self.config.encoders[edition].fixed_topic();
             let batch_bytes = fixed.map_or(MAX_BATCH_BYTES, |topic| self.batch_bytes(topic));
             let producer = self.producer(batch_bytes).await?;
-            let listing = producer.topics(fixed.as_slice(), fixed).await?;
+            let listed = producer.topics(fixed.as_slice(), fixed).await;
+            self.drop_if_refused(&producer).await;
+            let listing = listed?;
             match fixed.filter(|topic| !listing.contains_key(*topic)) {
                 Some(topic) => Err(Unavailable::new(missing_topic(topic))),
                 None => Ok(()),
@@ -147,7 +149,9 @@ impl Sink for KafkaSink<'_> {
             let mut request = Request::new(self, &self.config.encoders[first.edition], deliveries);
             while let Some(batch_bytes) = request.largest_batch_bytes() {
                 let producer = self.producer(batch_bytes).await?;
-                request.run_round(&producer).await?;
+                let result = request.run_round(&producer).await;
+                self.drop_if_refused(&producer).await;
+                result?;
             }
             request.stall.take().map_or(Ok(()), Err)
         })
@@ -155,6 +159,14 @@ impl Sink for KafkaSink<'_> {
 }
 
 impl KafkaSink<'_> {
+    /// Such a producer has taken the rest of the node's connections, and cannot use them.
+    async fn drop_if_refused(&self, producer: &Arc<Producer>) {
+        if producer.is_refused().await {
+            let mut producers = self.producers.lock().await;
+            producers.retain(|_, other| !Arc::ptr_eq(other, producer));
+        }
+    }
+
     async fn producer(&self, batch_bytes: usize) -> Result<Arc<Producer>, Unavailable> {
         let mut producers = self.producers.lock().await;
         let mut failures = Vec::new();
