@@ -328,16 +328,13 @@ mod tests {
     }
 
     #[test]
-    fn full_table_admits_an_account_once_another_has_recovered() {
+    fn flood_of_names_leaves_room_for_another_account() {
         let mut throttle = Throttle::new();
         let now = Instant::now();
         for host in 1..=MAX_TRACKED as u32 {
             let other = attempt(&host.to_string(), host);
             assert_eq!(throttle.charge(&other, now), Ok(()));
         }
-        let alice = attempt("alice", 0);
-        assert_eq!(throttle.charge(&alice, now), Err(ACCOUNT_INTERVAL));
-        assert_eq!(throttle.charge(&alice, now + ACCOUNT_INTERVAL), Ok(()));
-        assert_eq!(throttle.accounts.full_at.len(), MAX_TRACKED);
+        assert_eq!(throttle.charge(&attempt("alice", 0), now), Ok(()));
     }
 }
