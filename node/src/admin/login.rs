@@ -26,7 +26,7 @@ use super::gateway::health_only;
 use super::key_secret::{self, Fingerprint};
 use super::local_node::{Consistency, HandlerState, LocalNode, Router};
 use super::quorum::LOGIN_LIFETIME;
-use super::throttle::Throttle;
+use super::throttle::{Attempt, Throttle};
 
 /// Passwords that are checked at a time. Other logins wait for up to `QUEUE_TIMEOUT`.
 const MAX_CONCURRENT_CHECKS: usize = 2;
@@ -39,6 +39,23 @@ struct Logins {
     node: Arc<LocalNode>,
     throttle: Mutex<Throttle>,
     checks: Arc<Semaphore>,
+}
+
+/// An attempt's charge to its account. Dropping it before the password is hashed refunds it, so
+/// that abandoned requests cannot fill the throttle's table.
+struct AccountCharge<'a> {
+    throttle: &'a Mutex<Throttle>,
+    attempt: &'a Attempt,
+    is_hashed: bool,
+}
+
+impl Drop for AccountCharge<'_> {
+    fn drop(&mut self) {
+        if !self.is_hashed {
+            let mut throttle = self.throttle.lock();
+            throttle.refund_account(self.attempt, Instant::now());
+        }
+    }
 }
 
 pub(super) fn router(node: Arc<LocalNode>) -> Router {
@@ -78,9 +95,15 @@ async fn login(
     let attempt = (name.clone(), peer.network());
     let charged = logins.throttle.lock().charge(&attempt, Instant::now());
     charged.map_err(|wait| HttpError::too_many_requests("too many failed logins", wait))?;
+    let charge = AccountCharge {
+        throttle: &logins.throttle,
+        attempt: &attempt,
+        is_hashed: false,
+    };
     let is_outage = !node.quorum.is_current().await;
+    let consistency = Consistency::stale_if(is_outage);
     let operator = match logins
-        .check(&name, request.password, Consistency::stale_if(is_outage))
+        .check(&name, request.password, consistency, charge)
         .await
     {
         Ok(Some(operator)) => operator,
@@ -90,7 +113,10 @@ async fn login(
             return Err(wrong_credentials().into());
         }
         Err(error) => {
-            logins.throttle.lock().refund(&attempt, Instant::now());
+            logins
+                .throttle
+                .lock()
+                .refund_network(&attempt, Instant::now());
             return Err(error);
         }
     };
@@ -196,6 +222,7 @@ impl Logins {
         name: &UserName,
         secret: Secret,
         consistency: Consistency,
+        mut charge: AccountCharge<'_>,
     ) -> Result<Option<Operator>, HttpError> {
         let operator = self
             .node
@@ -205,6 +232,9 @@ impl Logins {
         let permit = permit.map_err(|_| {
             HttpError::too_many_requests("too many concurrent logins", QUEUE_TIMEOUT)
         })?;
+        // A password that no account can have is refused without a hash.
+        charge.is_hashed = password::check(secret.expose().as_bytes()).is_ok();
+        drop(charge);
         let check = blocking(move || {
             // Held here, because the work continues if the client disconnects.
             let _permit = permit;
@@ -256,4 +286,32 @@ async fn whoami(caller: Caller) -> Json<Identity> {
 
 fn wrong_credentials() -> Problem {
     Problem::new(Code::Unauthenticated, "wrong operator name or password")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    #[test]
+    fn only_hashed_passwords_count_against_an_account() {
+        let admits_all = |is_hashed| {
+            let throttle = Mutex::new(Throttle::new());
+            let now = Instant::now();
+            (0..100).all(|host| {
+                let network = Some(Ipv4Addr::from_bits(host).into());
+                let attempt: Attempt = (UserName::new("alice").unwrap(), network);
+                let is_admitted = throttle.lock().charge(&attempt, now).is_ok();
+                drop(AccountCharge {
+                    throttle: &throttle,
+                    attempt: &attempt,
+                    is_hashed,
+                });
+                is_admitted
+            })
+        };
+        assert!(admits_all(false));
+        assert!(!admits_all(true));
+    }
 }

@@ -8,6 +8,11 @@
 //!
 //! A replicant can claim any address, and so fill the table of networks. Only the limits of accounts
 //! and of known logins hold against that, so a flood must not displace their entries.
+//!
+//! Nor may a flood leave no room for another account, and unknown names must look like existing
+//! ones. The table of accounts therefore forgets only those that have recovered. An account stays
+//! charged only for a password that was hashed, so the rate of hashing bounds that table: it has at
+//! most as many debtors as there are hashes in nine seconds, and grows to twice that number.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -31,8 +36,7 @@ const EXCHANGE_TOTAL_INTERVAL: Duration = Duration::from_millis(100);
 const AUDIT_BURST: u32 = 100;
 const AUDIT_INTERVAL: Duration = Duration::from_hours(1);
 
-/// A full table forgets the entry that is closest to recovery. That of accounts first waits for it
-/// to recover.
+/// A full table forgets the entry that is closest to recovery. That of accounts grows instead.
 const MAX_TRACKED: usize = 4_096;
 /// The oldest successful login is forgotten first.
 const MAX_KNOWN_LOGINS: usize = 1_024;
@@ -43,6 +47,8 @@ pub(super) type Attempt = (UserName, Option<IpAddr>);
 pub(super) struct Throttle {
     networks: Buckets<Option<IpAddr>>,
     accounts: Buckets<UserName>,
+    /// The size of `accounts` at which its recovered entries are removed.
+    prune_accounts_at: usize,
     known_logins: VecDeque<Attempt>,
     /// Charged instead of `accounts` for the attempts that are in `known_logins`.
     known_attempts: Buckets<Attempt>,
@@ -53,6 +59,7 @@ impl Throttle {
         Self {
             networks: Buckets::new(NETWORK_BURST, NETWORK_INTERVAL),
             accounts: Buckets::new(ACCOUNT_BURST, ACCOUNT_INTERVAL),
+            prune_accounts_at: MAX_TRACKED,
             known_logins: VecDeque::new(),
             known_attempts: Buckets::new(NETWORK_BURST, NETWORK_INTERVAL),
         }
@@ -67,7 +74,6 @@ impl Throttle {
             wait = wait.max(self.known_attempts.wait(attempt, now));
         } else {
             wait = wait.max(self.accounts.wait(account, now));
-            wait = wait.max(self.accounts.wait_for_room(account, now));
         }
         if !wait.is_zero() {
             return Err(wait);
@@ -76,14 +82,32 @@ impl Throttle {
         if is_known {
             self.known_attempts.charge(attempt, now);
         } else {
-            self.accounts.charge(account, now);
+            self.charge_account(account, now);
         }
         Ok(())
     }
 
-    pub(super) fn refund(&mut self, attempt: &Attempt, now: Instant) {
-        let (account, network) = attempt;
+    fn charge_account(&mut self, account: &UserName, now: Instant) {
+        let full_at = &mut self.accounts.full_at;
+        if full_at.len() >= self.prune_accounts_at {
+            full_at.retain(|_, at| *at > now);
+            self.prune_accounts_at = MAX_TRACKED.max(2 * full_at.len());
+        }
+        self.accounts.add_debt(account, now);
+    }
+
+    fn refund(&mut self, attempt: &Attempt, now: Instant) {
+        self.refund_network(attempt, now);
+        self.refund_account(attempt, now);
+    }
+
+    pub(super) fn refund_network(&mut self, attempt: &Attempt, now: Instant) {
+        let (_, network) = attempt;
         self.networks.refund(network, now);
+    }
+
+    pub(super) fn refund_account(&mut self, attempt: &Attempt, now: Instant) {
+        let (account, _) = attempt;
         if self.known_logins.contains(attempt) {
             self.known_attempts.refund(attempt, now);
         } else {
@@ -177,26 +201,17 @@ impl<K: Ord + Clone> Buckets<K> {
         self.debt(key, now).saturating_sub(allowance)
     }
 
-    fn lacks_room_for(&self, key: &K) -> bool {
-        self.full_at.len() >= MAX_TRACKED && !self.full_at.contains_key(key)
-    }
-
-    /// How long it takes until charging `key` forgets no debt of another key.
-    fn wait_for_room(&self, key: &K, now: Instant) -> Duration {
-        if !self.lacks_room_for(key) {
-            return Duration::ZERO;
-        }
-        let earliest = self.full_at.values().min();
-        earliest.map_or(Duration::ZERO, |at| at.saturating_duration_since(now))
-    }
-
     fn charge(&mut self, key: &K, now: Instant) {
-        if self.lacks_room_for(key) {
+        if self.full_at.len() >= MAX_TRACKED && !self.full_at.contains_key(key) {
             let fullest = self.full_at.iter().min_by_key(|(_, at)| **at);
             if let Some(fullest) = fullest.map(|(key, _)| key.clone()) {
                 self.full_at.remove(&fullest);
             }
         }
+        self.add_debt(key, now);
+    }
+
+    fn add_debt(&mut self, key: &K, now: Instant) {
         let debt = (self.debt(key, now) + self.interval).min(self.interval * self.burst);
         self.full_at.insert(key.clone(), now + debt);
     }
@@ -293,11 +308,11 @@ mod tests {
             let guess = attempt("alice", host_of_guess(round));
             guesses += u32::from(throttle.charge(&guess, now).is_ok());
             let new_account = attempt(&format!("new{round}"), 20_000 + round);
-            let _ = throttle.charge(&new_account, now);
+            assert_eq!(throttle.charge(&new_account, now), Ok(()));
             let new_network = attempt(&round.to_string(), 30_000 + round);
             assert_eq!(throttle.charge(&new_network, now), Ok(()));
         }
-        assert_eq!(throttle.accounts.full_at.len(), MAX_TRACKED);
+        assert!(throttle.accounts.full_at.len() > MAX_TRACKED);
         guesses
     }
 
@@ -325,6 +340,19 @@ mod tests {
         }
         assert_eq!(throttle.networks.full_at.len(), MAX_TRACKED);
         assert!(throttle.charge(&attempt("alice", 0), now).is_err());
+    }
+
+    #[test]
+    fn recovered_accounts_are_forgotten() {
+        let mut throttle = Throttle::new();
+        let now = Instant::now();
+        for host in 1..=MAX_TRACKED as u32 {
+            let other = attempt(&host.to_string(), host);
+            assert_eq!(throttle.charge(&other, now), Ok(()));
+        }
+        let later = now + ACCOUNT_INTERVAL;
+        assert_eq!(throttle.charge(&attempt("alice", 0), later), Ok(()));
+        assert_eq!(throttle.accounts.full_at.len(), 1);
     }
 
     #[test]

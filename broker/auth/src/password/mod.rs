@@ -139,7 +139,7 @@ pub(crate) fn scram_keys(hash: &PasswordHash) -> Option<ScramKeys> {
 }
 
 /// Whether any user could have this password.
-pub(crate) const fn check(password: &[u8]) -> Result<(), PasswordError> {
+pub const fn check(password: &[u8]) -> Result<(), PasswordError> {
     match password.len() {
         0 => Err(PasswordError::Empty),
         1..=MAX_PASSWORD_BYTES => Ok(()),
