@@ -26,7 +26,7 @@ use super::gateway::health_only;
 use super::key_secret::{self, Fingerprint};
 use super::local_node::{Consistency, HandlerState, LocalNode, Router};
 use super::quorum::LOGIN_LIFETIME;
-use super::throttle::{Attempt, Throttle};
+use super::throttle::{Attempt, SuccessThrottle, Throttle};
 
 /// Passwords that are checked at a time. Other logins wait for up to `QUEUE_TIMEOUT`.
 const MAX_CONCURRENT_CHECKS: usize = 2;
@@ -38,6 +38,7 @@ static DECOY: LazyLock<Option<PasswordHash>> = LazyLock::new(|| password::hash(b
 struct Logins {
     node: Arc<LocalNode>,
     throttle: Mutex<Throttle>,
+    successes: Mutex<SuccessThrottle>,
     checks: Arc<Semaphore>,
 }
 
@@ -62,6 +63,7 @@ pub(super) fn router(node: Arc<LocalNode>) -> Router {
     let logins = Logins {
         node,
         throttle: Mutex::new(Throttle::new()),
+        successes: Mutex::new(SuccessThrottle::new()),
         checks: Arc::new(Semaphore::new(MAX_CONCURRENT_CHECKS)),
     };
     let router: Router = OpenApiRouter::<Arc<Logins>>::new()
@@ -93,6 +95,9 @@ async fn login(
     })?;
     let name = name.map_err(|_| wrong_credentials())?;
     let attempt = (name.clone(), peer.network());
+    // Also checked here, so that a login that would be refused takes no turn at hashing.
+    let allowed = logins.successes.lock().check(&attempt, Instant::now());
+    allowed.map_err(too_many_logins)?;
     let charged = logins.throttle.lock().charge(&attempt, Instant::now());
     charged.map_err(|wait| HttpError::too_many_requests("too many failed logins", wait))?;
     let charge = AccountCharge {
@@ -124,6 +129,8 @@ async fn login(
         .throttle
         .lock()
         .record_success(&attempt, Instant::now());
+    let charged = logins.successes.lock().charge(&attempt, Instant::now());
+    charged.map_err(too_many_logins)?;
 
     let login = NewLogin::generate(node)?;
     let key = ApiKey {
@@ -282,6 +289,10 @@ async fn logout(State(node): HandlerState, caller: Caller) -> Result<StatusCode,
 )]
 async fn whoami(caller: Caller) -> Json<Identity> {
     Json(caller.identity)
+}
+
+fn too_many_logins(wait: Duration) -> HttpError {
+    HttpError::too_many_requests("too many logins; reuse the key of a login", wait)
 }
 
 fn wrong_credentials() -> Problem {

@@ -1,5 +1,6 @@
-//! Limits password guessing, per network and per account, and the requests that logins cause to an
-//! OpenID Connect provider. Also limits the audit entries of replicants. Time is an argument.
+//! Limits password guessing, per network and per account, the rate of successful logins, the
+//! requests that logins cause to an OpenID Connect provider, and the audit entries of replicants.
+//! Time is an argument.
 //!
 //! An attempt is charged before the password is checked, so that concurrent attempts cannot exceed
 //! a limit, and is refunded unless the password was wrong. An account recovers faster than a
@@ -19,12 +20,21 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use quorate_model::access::UserName;
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, TenantId};
 
 const NETWORK_BURST: u32 = 10;
 const NETWORK_INTERVAL: Duration = Duration::from_secs(10);
 const ACCOUNT_BURST: u32 = 30;
 const ACCOUNT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Successful logins. Each limit is well below the next, so that one network cannot exhaust that of
+/// its account, nor one account that of its tenant.
+const SUCCESS_NETWORK_BURST: u32 = 100;
+const SUCCESS_NETWORK_INTERVAL: Duration = Duration::from_millis(500);
+const SUCCESS_ACCOUNT_BURST: u32 = 300;
+const SUCCESS_ACCOUNT_INTERVAL: Duration = Duration::from_millis(200);
+const SUCCESS_TENANT_BURST: u32 = 500;
+const SUCCESS_TENANT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Codes cannot be guessed, so these limits only protect the provider.
 const EXCHANGE_NETWORK_BURST: u32 = 20;
@@ -120,6 +130,47 @@ impl Throttle {
         self.known_logins.retain(|known| known != attempt);
         self.known_logins.push_front(attempt.clone());
         self.known_logins.truncate(MAX_KNOWN_LOGINS);
+    }
+}
+
+/// Limits successful logins, each of which is a Raft entry. Only a correct password is charged, so
+/// nobody without one can use up a limit.
+pub(super) struct SuccessThrottle {
+    networks: Buckets<Attempt>,
+    accounts: Buckets<UserName>,
+    /// A tenant can add accounts by itself. The cluster's operators have no common limit.
+    tenants: Buckets<TenantId>,
+}
+
+impl SuccessThrottle {
+    pub(super) const fn new() -> Self {
+        Self {
+            networks: Buckets::new(SUCCESS_NETWORK_BURST, SUCCESS_NETWORK_INTERVAL),
+            accounts: Buckets::new(SUCCESS_ACCOUNT_BURST, SUCCESS_ACCOUNT_INTERVAL),
+            tenants: Buckets::new(SUCCESS_TENANT_BURST, SUCCESS_TENANT_INTERVAL),
+        }
+    }
+
+    /// Returns how long the caller must wait, if [`Self::charge`] would refuse it.
+    pub(super) fn check(&self, attempt: &Attempt, now: Instant) -> Result<(), Duration> {
+        let (account, _) = attempt;
+        let wait = self.networks.wait(attempt, now);
+        let wait = wait.max(self.accounts.wait(account, now));
+        let wait = wait.max(self.tenants.wait(&account.tenant(), now));
+        if wait.is_zero() { Ok(()) } else { Err(wait) }
+    }
+
+    /// Charges a login, or returns how long the caller must wait.
+    pub(super) fn charge(&mut self, attempt: &Attempt, now: Instant) -> Result<(), Duration> {
+        self.check(attempt, now)?;
+        let (account, _) = attempt;
+        self.networks.charge(attempt, now);
+        self.accounts.charge(account, now);
+        let tenant = account.tenant();
+        if !tenant.is_default() {
+            self.tenants.charge(&tenant, now);
+        }
+        Ok(())
     }
 }
 
@@ -277,6 +328,46 @@ mod tests {
         assert_eq!(throttle.charge(&stranger, now), Err(ACCOUNT_INTERVAL));
         assert_eq!(throttle.charge(&attempt("alice", 0), now), Ok(()));
         assert_eq!(throttle.charge(&stranger, now + ACCOUNT_INTERVAL), Ok(()));
+    }
+
+    /// Logs in until that is refused, and returns how often it has succeeded.
+    fn churn(throttle: &mut SuccessThrottle, attempt: &Attempt, now: Instant) -> u32 {
+        let admitted = (0..1_000).filter(|_| throttle.charge(attempt, now).is_ok());
+        admitted.count() as u32
+    }
+
+    #[test]
+    fn login_loop_is_limited_without_locking_its_account() {
+        let mut throttle = SuccessThrottle::new();
+        let start = Instant::now();
+        let mut logins = 0;
+        for second in 0..=600 {
+            let now = start + Duration::from_secs(second);
+            logins += churn(&mut throttle, &attempt("alice", 1), now);
+            assert_eq!(throttle.charge(&attempt("alice", 2), now), Ok(()));
+        }
+        assert_eq!(logins, SUCCESS_NETWORK_BURST + 1_200);
+    }
+
+    #[test]
+    fn logins_are_limited_per_account_and_per_tenant() {
+        let mut throttle = SuccessThrottle::new();
+        let now = Instant::now();
+        let mut from_many_networks = |tenant: u32, name: &str| {
+            let account = UserName::in_tenant(TenantId::new(tenant), name).unwrap();
+            let mut logins = 0;
+            for host in 0..10 {
+                let (_, network) = attempt(name, host);
+                logins += churn(&mut throttle, &(account.clone(), network), now);
+            }
+            logins
+        };
+        let rest = SUCCESS_TENANT_BURST - SUCCESS_ACCOUNT_BURST;
+        assert_eq!(from_many_networks(1, "alice"), SUCCESS_ACCOUNT_BURST);
+        assert_eq!(from_many_networks(1, "bob"), rest);
+        assert_eq!(from_many_networks(2, "alice"), SUCCESS_ACCOUNT_BURST);
+        assert_eq!(from_many_networks(0, "alice"), SUCCESS_ACCOUNT_BURST);
+        assert_eq!(from_many_networks(0, "bob"), SUCCESS_ACCOUNT_BURST);
     }
 
     #[test]
