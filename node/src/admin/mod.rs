@@ -4,7 +4,7 @@
 //! Before a handler runs, `gateway` checks the caller's key (`key_secret`) and, on a replicant,
 //! sends a request that needs a core through `tunnel`. A handler that changes anything takes a
 //! `caller` for the audit log. `throttle` limits `login` and `oidc`, and `publish_tally` limits the
-//! audit entries for publishes.
+//! audit entries for publishes. `turns` shares scrapes and searches among tenants.
 //!
 //! A handler that acts on one tenant takes a `scope`. All others are closed to tenants.
 //!
@@ -70,6 +70,7 @@ mod tenants;
 mod throttle;
 mod tokens;
 mod tunnel;
+mod turns;
 mod upgrade;
 mod users;
 

@@ -1,18 +1,16 @@
 //! Runs costly requests of one kind one at a time. The tenants take turns.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_admin::api::{Code, Problem};
 use quorate_model::ids::TenantId;
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
+use super::turns::Turns;
+
 pub(super) struct TenantQueue {
-    running: Arc<Mutex<()>>,
-    /// Locked before `running`, so that tenants take turns however many requests each has sent.
-    tenants: parking_lot::Mutex<BTreeMap<TenantId, Arc<Mutex<()>>>>,
+    turns: Turns<TenantId>,
     max_wait: Duration,
     /// The error for a request that has waited that long.
     refusal: &'static str,
@@ -26,8 +24,7 @@ pub(super) struct TenantTurn {
 impl TenantQueue {
     pub(super) fn new(max_wait: Duration, refusal: &'static str) -> Self {
         Self {
-            running: Arc::default(),
-            tenants: parking_lot::Mutex::default(),
+            turns: Turns::default(),
             max_wait,
             refusal,
         }
@@ -35,20 +32,14 @@ impl TenantQueue {
 
     pub(super) async fn acquire(&self, tenant: TenantId) -> Result<TenantTurn, Problem> {
         let wait = async {
-            let own = self.lock_of(tenant).lock_owned().await;
-            let common = Arc::clone(&self.running).lock_owned().await;
+            let own = self.turns.lock_key(tenant).await;
+            let common = self.turns.lock_common().await;
             TenantTurn {
                 _guards: [own, common],
             }
         };
         let turn = timeout(self.max_wait, wait).await;
         turn.map_err(|_| Problem::new(Code::TryAgain, self.refusal))
-    }
-
-    fn lock_of(&self, tenant: TenantId) -> Arc<Mutex<()>> {
-        let mut tenants = self.tenants.lock();
-        tenants.retain(|_, lock| Arc::strong_count(lock) > 1);
-        Arc::clone(tenants.entry(tenant).or_default())
     }
 }
 

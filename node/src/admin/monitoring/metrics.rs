@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use axum::Extension;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -29,7 +30,6 @@ use quorate_model::state::view::ClusterView;
 use quorate_replicant::{Readiness, Replicant};
 use quorate_wiring::ClusterHandle;
 use rustix::process::{Resource as Limit, getrlimit};
-use tokio::sync::Semaphore;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -40,6 +40,7 @@ use super::{alarm_history, backups, connectors, expiry, local_alarms, objects, p
 use crate::admin::access::blocking;
 use crate::admin::local_node::{LocalNode, Router};
 use crate::admin::scope::Scope;
+use crate::admin::turns::Turns;
 use crate::process::{ResourceUsage, open_file_count};
 
 struct Exporter {
@@ -47,18 +48,26 @@ struct Exporter {
     started_at: SystemTime,
     /// A scrape takes a thread and needs no key, so they run one at a time. Each kind of scraper
     /// has its own queue, so that a flood does not delay the others.
-    anonymous_turn: Arc<Semaphore>,
-    operator_turn: Arc<Semaphore>,
-    confined_turn: Arc<Semaphore>,
+    anonymous_queue: ScrapeQueue,
+    operator_queue: ScrapeQueue,
+    confined_queue: ScrapeQueue,
+}
+
+/// Tenants take turns, and the waiting scrapes of one scraper share a rendering.
+type ScrapeQueue = Turns<Scraper, Option<Rendering>>;
+
+struct Rendering {
+    started: Instant,
+    text: Bytes,
 }
 
 pub(super) fn router(node: Arc<LocalNode>) -> Router {
     let exporter = Exporter {
         node,
         started_at: SystemTime::now(),
-        anonymous_turn: Arc::new(Semaphore::new(1)),
-        operator_turn: Arc::new(Semaphore::new(1)),
-        confined_turn: Arc::new(Semaphore::new(1)),
+        anonymous_queue: ScrapeQueue::default(),
+        operator_queue: ScrapeQueue::default(),
+        confined_queue: ScrapeQueue::default(),
     };
     OpenApiRouter::<Arc<Exporter>>::new()
         .routes(routes!(metrics))
@@ -120,37 +129,65 @@ async fn metrics(
     } else {
         Scraper::Anonymous
     };
-    let turn = Arc::clone(match scraper {
-        Scraper::Anonymous => &exporter.anonymous_turn,
-        Scraper::Operator => &exporter.operator_turn,
-        Scraper::Confined(_) => &exporter.confined_turn,
-    });
+    let queue = match scraper {
+        Scraper::Anonymous => &exporter.anonymous_queue,
+        Scraper::Operator => &exporter.operator_queue,
+        Scraper::Confined(_) => &exporter.confined_queue,
+    };
     let tenants = exporter.node.view(|view| view.policy().tenants().clone());
     let audience = Audience {
         scraper,
         tenants: tenants.unwrap_or_default(),
     };
     let usage = audience.usage(&exporter.node).await;
+    let collector = Arc::clone(&exporter);
     let registry = scrape::registry(move |scrape| {
-        exporter.collect(scrape, &audience);
+        collector.collect(scrape, &audience);
         tenants::metrics(scrape, &usage);
     });
-    respond(registry, turn).await
+    respond(registry, queue, scraper).await
 }
 
-async fn respond(registry: Registry, turn: Arc<Semaphore>) -> Result<Response, Problem> {
-    let permit = turn.acquire_owned().await;
+async fn respond(
+    registry: Registry,
+    queue: &ScrapeQueue,
+    scraper: Scraper,
+) -> Result<Response, Problem> {
+    let text = render(registry, queue, scraper).await?;
+    Ok(([(CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], text).into_response())
+}
+
+/// Reuses a rendering that has started since this call. A scrape thus waits for at most two of its
+/// scraper's, however many others are pending, and gets no outdated values.
+async fn render(
+    registry: Registry,
+    queue: &ScrapeQueue,
+    scraper: Scraper,
+) -> Result<Bytes, Problem> {
+    let arrived = Instant::now();
+    let mut latest = queue.lock_key(scraper).await;
+    if let Some(rendering) = &*latest
+        && rendering.started >= arrived
+    {
+        return Ok(rendering.text.clone());
+    }
+    let turn = queue.lock_common().await;
+    let started = Instant::now();
     let encode = move || {
         // Held here, because the work continues if the client disconnects.
-        let _permit = permit;
+        let _turn = turn;
         let mut text = String::new();
         prometheus_text::encode(&mut text, &registry)
             .map_err(|_| Problem::new(Code::Internal, "cannot encode the metrics"))?;
+        let text = Bytes::from(text);
+        *latest = Some(Rendering {
+            started,
+            text: text.clone(),
+        });
         Ok(text)
     };
     // Counting the open files can take a while.
-    let text = blocking(encode).await?;
-    Ok(([(CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], text).into_response())
+    blocking(encode).await
 }
 
 /// The metrics of a component are omitted while it is not running.
@@ -808,24 +845,55 @@ mod tests {
     use std::sync::Barrier;
 
     use futures::FutureExt;
+    use futures::future::join_all;
+    use parking_lot::Mutex;
+    use quorate_model::ids::TenantId;
 
     use super::*;
 
     #[tokio::test]
     async fn abandoned_scrape_keeps_its_turn_until_its_work_ends() {
-        let turn = Arc::new(Semaphore::new(1));
+        let queue = ScrapeQueue::default();
         let finish = Arc::new(Barrier::new(2));
         let in_scrape = Arc::clone(&finish);
         let registry = scrape::registry(move |_| {
             in_scrape.wait();
         });
-        let response = respond(registry, Arc::clone(&turn)).now_or_never();
-        let free_turns = turn.available_permits();
+        let response = respond(registry, &queue, Scraper::Anonymous).now_or_never();
+        let is_free = queue.lock_common().now_or_never().is_some();
         finish.wait();
 
         assert!(response.is_none());
-        assert_eq!(free_turns, 0);
-        respond(Registry::default(), turn).await.unwrap();
+        assert!(!is_free);
+        let next = respond(Registry::default(), &queue, Scraper::Anonymous);
+        next.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn waiting_scrapes_of_one_scraper_share_a_rendering() {
+        let queue = ScrapeQueue::default();
+        let rendered = Arc::new(Mutex::new(Vec::new()));
+        let scrape_as = |tenant: u32| {
+            let rendered = Arc::clone(&rendered);
+            let registry = scrape::registry(move |scrape| {
+                rendered.lock().push(tenant);
+                scrape.gauge("tenant", "Tenant.", u64::from(tenant));
+            });
+            render(registry, &queue, Scraper::Confined(TenantId::new(tenant)))
+        };
+        let tenants = [1, 1, 1, 1, 2];
+        let running = queue.lock_common().await;
+        let mut scrapes = Box::pin(join_all(tenants.map(scrape_as)));
+        assert!(scrapes.as_mut().now_or_never().is_none());
+        drop(running);
+
+        for (tenant, text) in tenants.into_iter().zip(scrapes.await) {
+            let expected = format!("tenant {tenant}\n");
+            assert!(text.unwrap().ends_with(expected.as_bytes()));
+        }
+        assert_eq!(*rendered.lock(), [1, 2]);
+        scrape_as(1).await.unwrap();
+        assert_eq!(*rendered.lock(), [1, 2, 1]);
     }
 
     #[tokio::test]
@@ -835,8 +903,8 @@ mod tests {
             let lost = |reason, count: u64| ([("reason", reason)], ConstCounter::new(count));
             scrape.family("lost_total", "Lost.", [lost("a", 1), lost("b\"\\\n", 0)]);
         });
-        let turn = Arc::new(Semaphore::new(1));
-        let response = respond(registry, turn).await.unwrap();
+        let queue = ScrapeQueue::default();
+        let response = respond(registry, &queue, Scraper::Anonymous).await.unwrap();
         let content_type = "text/plain; version=0.0.4; charset=utf-8";
         assert_eq!(response.headers()[CONTENT_TYPE], content_type);
         let body = axum::body::to_bytes(response.into_body(), usize::MAX).await;

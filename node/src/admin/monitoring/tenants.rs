@@ -21,7 +21,7 @@ use crate::terminal::with_tenant_flag;
 const USAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Who scrapes the metrics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Scraper {
     Anonymous,
     Operator,
