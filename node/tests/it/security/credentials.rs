@@ -141,6 +141,48 @@ fn expired_certificate_has_a_metric_and_an_alarm() {
 }
 
 #[test]
+fn expired_certificates_for_other_servers_have_metrics_and_alarms() {
+    let dir = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| {
+        let path = dir.path().join(name);
+        fs::write(&path, text).unwrap();
+        path.display().to_string()
+    };
+    let key = KeyPair::generate().unwrap();
+    let valid_until = |year| {
+        let mut params = CertificateParams::default();
+        params.not_after = date_time_ymd(year, 1, 1);
+        params.self_signed(&key).unwrap().pem()
+    };
+    let cert = write("client.pem", &valid_until(2020));
+    let ca = write("ca.pem", &[valid_until(2020), valid_until(2100)].concat());
+    let key = write("client.key", &key.serialize_pem());
+    let settings = vec![
+        "auth.http.url=https://127.0.0.1:1/".to_owned(),
+        format!("auth.http.ca={ca}"),
+        format!("auth.http.cert={cert}"),
+        format!("auth.http.key={key}"),
+    ];
+    let node = Node::start_serving(dir.path(), "single", settings);
+    let create = format!(
+        "sink create hook --topic h --to https://127.0.0.1:1/ --tls-ca {ca} --tls-cert {cert} \
+         --tls-key {key} --no-test"
+    );
+    node.cli(&create).expect_success();
+
+    let series = [
+        "{certificate=\"auth.http.cert\"} 1577836800",
+        "{certificate=\"auth.http.ca\"} 4102444800",
+        "{certificate=\"tls_cert\",kind=\"sink\",name=\"hook\"} 1577836800",
+    ];
+    node.wait_for_http("/metrics", &series);
+    let expected = ["certificate_expired", "auth.http.cert", "tls_cert"];
+    let alarms = wait_for_text(&expected, || Ok(node.cli("cluster alarms").stdout));
+    assert!(!alarms.contains("auth.http.ca"), "{alarms}");
+    assert!(!alarms.contains("tls_ca"), "{alarms}");
+}
+
+#[test]
 fn ban_on_a_range_disconnects_and_refuses_its_addresses() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start_serving(dir.path(), "single", Vec::new());
