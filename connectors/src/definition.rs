@@ -17,9 +17,13 @@ use crate::schemas::compile;
 pub use crate::settings::MASK;
 use crate::settings::{
     ALLOW_V1_CERTIFICATES, BATCH_DELAY, Context, Input, InvalidSetting, MAX_BACKOFF, OptionSpec,
-    PASSWORD, QUERY, SKIP_REJECTED, SPARKPLUG_SEQ, Settings, TIMEOUT, USERNAME, Url,
+    PASSWORD, QUERY, SKIP_REJECTED, SPARKPLUG_SEQ, Settings, TIMEOUT, TLS_CA, TLS_CERT, USERNAME,
+    Url,
 };
 use crate::sparkplug::add_node_filters;
+
+/// The options that hold certificates in PEM format. None of them is secret.
+pub const CERTIFICATE_OPTIONS: [&str; 3] = [TLS_CERT.name, TLS_CA.name, "oauth_ca"];
 
 /// Sets the draft's URL, and turns its credentials and query into options.
 pub fn set_url(

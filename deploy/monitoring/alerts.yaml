@@ -407,9 +407,11 @@ groups:
           summary: Renewal of {{ $labels.certificate }} on {{ $labels.instance }} is overdue.
           description: '`quorate cluster alarms` says what expires when, and how to replace it.'
 
-      # Handshakes do not check the dates of trusted CAs and revocation lists.
+      # Handshakes do not check the dates of trusted CAs and revocation lists. The messages of a
+      # sink or source wait, so its `tls_cert` only gets the warning above.
       - alert: QuorateCertificateExpired
-        expr: quorate_certificate_expiry_timestamp_seconds{certificate!~".*(ca|crl)"} < time()
+        expr: |
+          quorate_certificate_expiry_timestamp_seconds{certificate!~".*(ca|crl)|tls_cert"} < time()
         labels: { severity: critical }
         annotations:
           summary: The certificate {{ $labels.certificate }} of {{ $labels.instance }} has expired.

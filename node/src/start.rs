@@ -195,6 +195,7 @@ async fn serve(
     tasks.spawn(watched_file::watch::<AccessFile>(Arc::clone(&local_node)).boxed());
     tasks.spawn(watched_file::watch::<DeclarationsFile>(Arc::clone(&local_node)).boxed());
     tasks.spawn(watched_file::record_absence::<DeclarationsFile>(Arc::clone(&local_node)).boxed());
+    tasks.spawn(admin::watch_outbound_certificates(Arc::clone(&local_node)).boxed());
     tasks.spawn(admin::run_publish_audit(Arc::clone(&local_node)).boxed());
     let (stop_admin, admin_stopping) = watch::channel(false);
     if let Some(tls) = admin_tls.clone() {

@@ -89,6 +89,7 @@ pub(crate) use self::local_node::LocalNode;
 pub(crate) use self::messaging::paging::abbreviate;
 pub(crate) use self::messaging::publish::{flush_publish_audit, run_publish_audit};
 pub(crate) use self::messaging::retained::properties as message_properties;
+pub(crate) use self::monitoring::expiry::watch_outbound as watch_outbound_certificates;
 pub(crate) use self::monitoring::lone_stall::watch as watch_lone_stall;
 pub(crate) use self::monitoring::stats::collect as collect_stats;
 pub(crate) use self::objects::apply::apply_declarations_file;

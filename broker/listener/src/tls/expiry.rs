@@ -29,13 +29,21 @@ impl Expiry {
 
     /// The expiry of the DER certificate that expires first. Skips those that cannot be parsed.
     pub fn earliest(certificates: &[impl AsRef<[u8]>]) -> Option<Self> {
-        let expiries = certificates.iter().filter_map(|der| {
-            let (_, certificate) = x509_parser::parse_x509_certificate(der.as_ref()).ok()?;
-            let start = certificate.validity().not_before;
-            let end = certificate.validity().not_after;
-            Some(Self::new(certificate.subject(), start, end))
-        });
+        let expiries = certificates.iter().filter_map(|der| Self::of(der.as_ref()));
         expiries.min_by_key(|expiry| expiry.expires)
+    }
+
+    /// Like [`Self::earliest`], for the certificate that expires last.
+    pub fn latest(certificates: &[impl AsRef<[u8]>]) -> Option<Self> {
+        let expiries = certificates.iter().filter_map(|der| Self::of(der.as_ref()));
+        expiries.max_by_key(|expiry| expiry.expires)
+    }
+
+    fn of(der: &[u8]) -> Option<Self> {
+        let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+        let start = certificate.validity().not_before;
+        let end = certificate.validity().not_after;
+        Some(Self::new(certificate.subject(), start, end))
     }
 }
 

@@ -40,7 +40,8 @@ pub(super) fn about_object(alarm: Alarm, kind: ObjectKind, name: &ObjectName) ->
 /// The reverse of `about_object` and `name_tenants`, for the history, which stores only the subject.
 pub(super) fn recorded_object(alarm: &str, subject: &str) -> Option<Entity> {
     // The subject of another alarm can be a name that a client has chosen.
-    if !alarm.starts_with("object_") && alarm != "connector_failing" {
+    let is_of_connector = alarm == "connector_failing" || alarm.starts_with("certificate_expir");
+    if !alarm.starts_with("object_") && !is_of_connector {
         return None;
     }
     let (kind, full_name) = subject.split_once(' ')?;

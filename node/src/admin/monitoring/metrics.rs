@@ -79,7 +79,6 @@ impl Exporter {
         let node = &self.node;
         if !matches!(audience.scraper, Scraper::Confined(_)) {
             node_metrics(scrape, node);
-            expiry::metrics(scrape, node);
             alarm_history::metrics(scrape, node);
             backups::metrics(scrape, node);
             placement::metrics(scrape, node);
@@ -98,6 +97,7 @@ impl Exporter {
             );
             process_metrics(scrape, self.started_at);
         }
+        expiry::metrics(scrape, node, audience);
         objects::metrics(scrape, node, audience);
         objects::reader_metrics(scrape, node, audience);
         connectors::metrics(scrape, node, audience);

@@ -15,7 +15,7 @@ mod alarms;
 pub(super) mod backups;
 pub(super) mod check;
 mod connectors;
-mod expiry;
+pub(super) mod expiry;
 mod local_alarms;
 pub(super) mod lone_stall;
 mod metrics;
