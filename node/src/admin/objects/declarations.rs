@@ -667,6 +667,21 @@ mod tests {
     }
 
     #[test]
+    fn plan_names_the_size_that_a_storage_quota_gives_a_new_object() {
+        for (max_stored_bytes, is_named) in [(Some(1 << 40), true), (None, false)] {
+            let mut declared = DeclaredObjects::parse_in(ACME, STREAM).unwrap();
+            declared.fit_into(TenantQuotas {
+                max_stored_bytes,
+                ..TenantQuotas::default()
+            });
+            let registry = SchemaRegistry::default();
+            let plan = declared.plan([], &StoredSecrets::new(), &registry, false, 4);
+            let summary = plan.unwrap().changes[0].audit_target();
+            assert_eq!(summary.contains("max_bytes"), is_named, "{summary}");
+        }
+    }
+
+    #[test]
     fn export_under_a_storage_quota_keeps_a_size_limit_that_equals_the_default() {
         let quotas = TenantQuotas {
             max_stored_bytes: Some(2 << 30),
