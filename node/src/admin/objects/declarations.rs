@@ -177,11 +177,7 @@ impl DeclaredObjects {
         let mut text = String::from("# Streams, queues, sinks and sources, for `quorate apply`.\n");
         for ((kind, name), Declaration { spec, .. }) in &self.objects {
             let name = name.plain();
-            let mut implied = defaults(*kind);
-            if quotas.max_stored_bytes.is_some() {
-                // No object has this limit, so each one's is written.
-                implied.max_bytes = 1;
-            }
+            let implied = implied_settings(*kind, quotas.max_stored_bytes.is_some());
             let settings = differences(&implied, spec).join("\n");
             text.push_str(&format!("\n[[{kind}]]\nname = \"{name}\"\n{settings}\n"));
         }
@@ -277,10 +273,14 @@ impl DeclaredObjects {
             info.action == ChangeAction::Delete && info.kind == kind_info(ObjectKind::Stream)
         });
         for (key, draft) in missing {
+            let implied = implied_settings(key.0, draft.is_sized_by_quota());
             let spec = draft.into_new(cluster_version);
             let change = Change::create(key.1.clone(), spec, schemas, cluster_version);
-            plan.changes
-                .push(change.map_err(|problem| about(&key, problem))?);
+            let mut change = change.map_err(|problem| about(&key, problem))?;
+            if let CatalogCommand::Create { spec, .. } = &change.command {
+                change.info.settings = differences(&implied, spec);
+            }
+            plan.changes.push(change);
         }
         Ok(plan)
     }
@@ -377,6 +377,16 @@ fn check_inputs(
         }
     }
     Ok(())
+}
+
+/// The settings that a plan or an export leaves out.
+fn implied_settings(kind: ObjectKind, shows_size: bool) -> ObjectSpec {
+    let mut implied = defaults(kind);
+    if shows_size {
+        // No object has this limit, so each one's is written.
+        implied.max_bytes = 1;
+    }
+    implied
 }
 
 fn key(object: &Object) -> (ObjectKind, ObjectName) {

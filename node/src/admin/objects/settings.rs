@@ -87,6 +87,10 @@ impl Declaration {
         }
     }
 
+    pub(super) fn is_sized_by_quota(&self) -> bool {
+        self.size == SizeOrigin::Quota
+    }
+
     /// Until the upgrade is finalized, the defaults are those of version 3.
     pub(super) fn into_new(mut self, cluster_version: u16) -> ObjectSpec {
         if cluster_version < 4 {
