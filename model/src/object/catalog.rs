@@ -337,6 +337,12 @@ impl Catalog {
         all.filter(|partition| partition.phase != Phase::Empty)
     }
 
+    /// The first partition of the latest generation.
+    pub fn first_open_partition(&self, id: ObjectId) -> Option<&Partition> {
+        let mut all = self.partitions_of(id);
+        all.find(|partition| partition.phase == Phase::Open)
+    }
+
     pub(super) fn all_partitions(&self) -> impl Iterator<Item = &Partition> {
         self.partitions.values()
     }

@@ -6,6 +6,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::catalog::Catalog;
 use super::definition::{Object, ObjectName, ObjectSpec};
+use super::partition::Partition;
 use crate::digest::RowHasher;
 use crate::ids::{NodeId, ObjectId, Timestamp};
 use crate::stable_hash::stable_hash;
@@ -85,6 +86,21 @@ impl ConnectorPlacement {
         nodes
     }
 
+    /// The candidates for a connector's first open partition, once it has been created or updated
+    /// with `spec`.
+    pub fn candidates_after(&self, name: &ObjectName, spec: &ObjectSpec) -> Vec<NodeId> {
+        let existing = self.catalog.find(spec.kind(), name);
+        // Another number of partitions opens new ones, which have not been relocated.
+        let kept = existing.filter(|object| object.spec.partitions() == spec.partitions());
+        let open = kept.and_then(|object| self.catalog.first_open_partition(object.id));
+        self.candidates(&Object {
+            id: open.map_or(ObjectId::DELAYED, Partition::id),
+            name: name.clone(),
+            created: Timestamp::default(),
+            spec: spec.clone(),
+        })
+    }
+
     /// The nodes that rank above `node`, which need not be serving. The partitions of one generation
     /// run on as many of the highest.
     pub fn preferred_to(&self, node: NodeId, partition: &Object) -> impl Iterator<Item = NodeId> {
@@ -145,8 +161,11 @@ impl Schema for Relocations {
 
 #[cfg(test)]
 mod tests {
+    use std::num::NonZeroU8;
+
     use super::*;
     use crate::object::{CatalogCommand, ObjectKind, Options};
+    use crate::topic::filter::TopicFilter;
 
     fn execute(catalog: &mut Catalog, command: CatalogCommand) {
         catalog.execute(command, Timestamp::default()).unwrap();
@@ -186,6 +205,46 @@ mod tests {
         assert!(placement.preferred_to(from, &source).eq([to]));
         placement.serving.retain(|node| *node != to);
         assert_eq!(placement.node_of(&source), Some(from));
+    }
+
+    #[test]
+    fn update_is_placed_like_the_first_open_partition() {
+        let (mut placement, source) = three_nodes("mqtt://server");
+        let name = source.name;
+        let mut one = ObjectSpec::new(ObjectKind::Sink, vec![TopicFilter::new("t").unwrap()]);
+        one.connector_mut().unwrap().url = String::from("mqtt://server");
+        let mut two = one.clone();
+        two.set_partitions(NonZeroU8::new(2).unwrap());
+        let [from, second, third] = placement.candidates_after(&name, &one).try_into().unwrap();
+        let create = CatalogCommand::Create {
+            name: name.clone(),
+            spec: one.clone(),
+            secrets: Options::default(),
+        };
+        execute(&mut placement.catalog, create);
+        let sink = placement
+            .catalog
+            .find(ObjectKind::Sink, &name)
+            .unwrap()
+            .clone();
+        let relocate = |id, to| CatalogCommand::Relocate { id, from, to };
+        execute(&mut placement.catalog, relocate(sink.id, second));
+        assert_eq!(placement.candidates_after(&name, &one)[0], second);
+        assert_eq!(placement.candidates_after(&name, &two)[0], from);
+
+        let update = CatalogCommand::Update {
+            id: sink.id,
+            expected: sink.spec,
+            spec: two.clone(),
+            secrets: Options::default(),
+        };
+        execute(&mut placement.catalog, update);
+        assert_eq!(placement.candidates_after(&name, &two)[0], from);
+        execute(
+            &mut placement.catalog,
+            relocate(sink.id.partition(1), third),
+        );
+        assert_eq!(placement.candidates_after(&name, &two)[0], third);
     }
 
     #[test]

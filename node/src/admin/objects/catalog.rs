@@ -227,7 +227,7 @@ pub(super) async fn create(
         stream_sinks::await_start(node, object.id, input).await?;
     }
     if let Some(needed) = needed_move {
-        placement::relocate(node, &object, needed).await;
+        placement::relocate_tested(node, object.id, needed).await;
     }
     workers::reconcile(node, &object).await;
     show(node, scope, kind, name.plain()).await
@@ -268,7 +268,7 @@ pub(super) async fn update(
     edits::set_boundaries(node, slice::from_mut(&mut change)).await?;
     commit(node, caller, change).await?;
     if let Some(needed) = needed_move {
-        placement::relocate(node, &object, needed).await;
+        placement::relocate_tested(node, object.id, needed).await;
     }
     workers::reconcile(node, &object).await;
     show(node, scope, kind, name).await

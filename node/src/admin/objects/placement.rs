@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_admin::api::{Code, Problem, WorkerInfo, WorkerState};
-use quorate_model::ids::{NodeId, ObjectId, TenantId, Timestamp};
+use quorate_model::ids::{NodeId, ObjectId, TenantId};
 use quorate_model::object::{
     CatalogCommand, ConnectorPlacement, Object, ObjectKind, ObjectName, ObjectSpec, Options,
 };
@@ -308,8 +308,16 @@ async fn first_to_connect(node: &LocalNode, testers: &[NodeId], test: &Query) ->
 }
 
 /// If this fails, a later probe finds the move again.
-pub(super) async fn relocate(node: &LocalNode, object: &Object, found: Move) {
+async fn relocate(node: &LocalNode, object: &Object, found: Move) {
     commit_move(node, object, found, "its node cannot reach the server").await;
+}
+
+/// Makes the move that [`test_connection`] has returned. Probes find those of the other partitions.
+pub(super) async fn relocate_tested(node: &LocalNode, connector: ObjectId, found: Move) {
+    let open = node.view(|view| view.catalog().first_open_partition(connector).cloned());
+    if let Ok(Some(partition)) = open {
+        relocate(node, &partition.object, found).await;
+    }
 }
 
 async fn commit_move(node: &LocalNode, object: &Object, Move { from, to }: Move, reason: &str) {
@@ -343,14 +351,7 @@ pub(super) async fn test_connection(
         let hint = "use a released package or image, or build with `--features kafka`";
         return Err(Problem::new(Code::Configuration, error).with_hint(hint));
     }
-    let existing = placement.catalog().find(spec.kind(), name);
-    let draft = Object {
-        id: existing.map_or(ObjectId::DELAYED, |object| object.id),
-        name: name.clone(),
-        created: Timestamp::default(),
-        spec: spec.clone(),
-    };
-    let mut candidates = placement.candidates(&draft);
+    let mut candidates = placement.candidates_after(name, spec);
     candidates.truncate(1 + ALTERNATIVES);
     let Some((&from, others)) = candidates.split_first() else {
         return Err(test_failure(Code::Unavailable, "no node serves clients"));
