@@ -147,4 +147,24 @@ mod tests {
             assert_eq!(Connection::new(&settings).is_ok(), is_stored);
         }
     }
+
+    #[test]
+    fn ca_for_a_token_endpoint_without_tls_is_refused_unless_it_is_stored() {
+        let mut spec = ConnectorSpec {
+            url: String::from("kafka://a/t"),
+            ..ConnectorSpec::default()
+        };
+        spec.options.set(SASL.name, "oauthbearer");
+        spec.options.set(USERNAME.name, "id");
+        spec.options.set(oauth::URL.name, "http://b/token");
+        spec.options.set(oauth::CA.name, "unread");
+        let mut secrets = Options::default();
+        secrets.set(PASSWORD.name, "secret");
+        for is_stored in [false, true] {
+            let mut context = Context::offline();
+            context.is_connection_test = !is_stored;
+            let settings = Settings::new(&spec, &secrets, &[], context).unwrap();
+            assert_eq!(Connection::new(&settings).is_ok(), is_stored);
+        }
+    }
 }
