@@ -64,6 +64,11 @@ impl TokenEndpoint {
             return Err(URL.invalid("give the credentials as `username` and `password`"));
         }
         let ca = settings.get(CA).map(Pem::Text);
+        let is_unused = ca.is_some() && url.scheme_str() == Some("http");
+        // Only validation refuses this, so that a stored connector keeps running.
+        if is_unused && settings.context.is_connection_test {
+            return Err(CA.invalid("it needs an `oauth_url` that starts with https://"));
+        }
         let tls = TlsOptions {
             trust: ca.map_or(Trust::SystemRoots, Trust::Ca),
             identity: None,
