@@ -83,7 +83,7 @@ pub(super) enum Scope {
 }
 
 impl Scope {
-    fn of(rule: &Rule) -> Self {
+    pub(super) fn of(rule: &Rule) -> Self {
         match (&rule.user, &rule.client) {
             (NameMatcher::Exact(user), _) => Self::User(user.as_str().into()),
             (_, NameMatcher::Exact(client)) => Self::Client(client.as_str().into()),

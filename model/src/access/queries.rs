@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
-use super::command::Edit;
+use super::command::{AccessRejection, Edit};
 use super::policy::{Policy, Scope};
 use super::rule::{Action, NameMatcher, Permission, Rule, RuleId, StoredRule};
 use super::topic::{Placeholders, Relation, RuleTopic};
 use super::user::{ManagedBy, PasswordHash, User, UserName};
 use crate::ids::TenantId;
+use crate::limits::{MAX_RULES, MAX_RULES_PER_SCOPE, MAX_USERS};
 
 /// Selects rules in evaluation order.
 #[derive(Clone, Copy, Debug, Default)]
@@ -177,6 +178,46 @@ impl Policy {
             edits.extend(rules.map(|rule| Edit::AddRule { rule, priority }));
         }
         edits
+    }
+
+    /// Fails if staging the result of [`Self::edits_to_declare`] would exceed a limit on the number
+    /// of users or rules.
+    pub fn check_room_for(&self, edits: &[Edit]) -> Result<(), AccessRejection> {
+        let mut users = self.user_count();
+        let mut rules = self.rule_count();
+        let mut scopes = BTreeMap::<Scope, usize>::new();
+        let stored_beside = |rule: &Rule| self.rules_in_scope_of(TenantId::DEFAULT, rule).len();
+        for edit in edits {
+            match edit {
+                Edit::RemoveUser { .. } => users -= 1,
+                Edit::AddUser { name, .. } if self.user(name).is_none() => {
+                    users += 1;
+                    if users > MAX_USERS {
+                        return Err(AccessRejection::TooManyUsers);
+                    }
+                }
+                Edit::RemoveRule { id } => {
+                    let stored = self.rule(*id).ok_or(AccessRejection::NoSuchRule(*id))?;
+                    rules -= 1;
+                    let scope = scopes.entry(Scope::of(&stored.rule));
+                    *scope.or_insert_with(|| stored_beside(&stored.rule)) -= 1;
+                }
+                Edit::AddRule { rule, .. } => {
+                    rules += 1;
+                    if rules > MAX_RULES {
+                        return Err(AccessRejection::TooManyRules);
+                    }
+                    let scope = scopes.entry(Scope::of(rule));
+                    let in_scope = scope.or_insert_with(|| stored_beside(rule));
+                    *in_scope += 1;
+                    if *in_scope > MAX_RULES_PER_SCOPE {
+                        return Err(AccessRejection::TooManyRulesInScope);
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     /// The edits after which the access file's `users` have only the `declared` old passwords. They
@@ -391,5 +432,21 @@ mod tests {
         ];
         let edits = policy.edits_to_declare(users.into(), rules.into());
         assert_eq!(edits, expected);
+    }
+
+    #[test]
+    fn declared_rules_share_their_scope_with_those_of_the_api() {
+        let policy = policy(&[
+            (0, ManagedBy::Api, "all api"),
+            (0, ManagedBy::Api, "all api user=ann"),
+            (0, ManagedBy::File, "all gone"),
+        ]);
+        let check = |count| {
+            let rules = vec![(0, rule("all new")); count];
+            policy.check_room_for(&policy.edits_to_declare(BTreeMap::new(), rules))
+        };
+        assert_eq!(check(MAX_RULES_PER_SCOPE - 1), Ok(()));
+        let refusal = AccessRejection::TooManyRulesInScope;
+        assert_eq!(check(MAX_RULES_PER_SCOPE), Err(refusal));
     }
 }

@@ -172,10 +172,7 @@ impl<'a> Draft<'a> {
             let what = "hashes of PBKDF2 with MD5 or SHA-224 cannot be imported";
             require_finalized(self.node, what).await?;
         }
-        self.stage(edits).await.map_err(|mut problem| {
-            problem.error.insert_str(0, "nothing was imported: ");
-            problem
-        })?;
+        self.stage(edits).await.map_err(nothing_imported)?;
         let command = Command::Access(Box::new(AccessCommand::commit_import(self.id, tenant)));
         let (revision, _) = self.node.commit(caller, action, target, command).await?;
         self.is_committed = true;
@@ -316,9 +313,11 @@ pub(crate) async fn apply_access_file(
         )),
         _ => Ok(true),
     };
-    if !is_due(&current_policy(node).await?)? {
+    let current = current_policy(node).await?;
+    if !is_due(&current)? {
         return Ok(digest);
     }
+    check_room(current, Arc::clone(file)).await?;
     let (draft, policy) = Draft::begin(node, ManagedBy::File).await?;
     // Another core may have applied its file while this one waited for its turn.
     if !is_due(&policy)? {
@@ -368,6 +367,22 @@ pub(crate) async fn apply_access_file(
         "applied the access file"
     );
     Ok(digest)
+}
+
+/// A refused file is tried again and again. Staging it each time would fill the Raft log, and hold
+/// up other imports.
+async fn check_room(policy: Policy, file: Arc<HashedAccessFile>) -> Result<(), Problem> {
+    blocking(move || {
+        let edits = policy.edits_to_declare(file.users.clone(), file.rules.clone());
+        let result = policy.check_room_for(&edits);
+        result.map_err(|rejection| nothing_imported(from_rejection(&Rejection::Access(rejection))))
+    })
+    .await
+}
+
+fn nothing_imported(mut problem: Problem) -> Problem {
+    problem.error.insert_str(0, "nothing was imported: ");
+    problem
 }
 
 fn opened_groups(before: &Policy, after: &Policy) -> BTreeSet<String> {
