@@ -4,16 +4,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quinn::crypto::rustls::QuicServerConfig;
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
+use quorate_model::protocol::frame::{self, Format};
+use quorate_outbound::TlsOptions;
 use quorate_test_support::transport::{HANG_TIMEOUT, Node, new_ca, node_name, now};
 use quorate_transport::{
     CaFingerprint, CertificateAuthority, Credentials, Hello, JoinConnectionError, JoinToken,
-    NodeKey, PeerIdentity, ProtocolRange, Service, TransportConfig, Trust,
+    NodeKey, PROTOCOLS, PeerIdentity, ProtocolRange, Service, Subject, TransportConfig, Trust,
 };
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls_pki_types::PrivatePkcs8KeyDer;
 
 use crate::common::{HangingHandler, assert_contains, join, join_at, start, start_with};
@@ -125,6 +128,62 @@ async fn stale_incarnation_removed_node_and_wrong_address_are_refused() {
     node4.add_peer_at(&node2, &node1.address);
     let reason = node4.call_error(&node2).await;
     assert_contains(&reason, "its address is out of date");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn handshake_that_outlasts_its_nodes_removal_is_closed() {
+    let ca = new_ca(1);
+    let target = start(1, &ca);
+    let cluster = ClusterId::new(1);
+    let node = NodeId::new(2);
+    let identity = PeerIdentity {
+        roles: Roles::Core,
+        subject: Subject::Node { cluster, node },
+    };
+    let key = NodeKey::generate().unwrap();
+    let certificate = ca.issue(&identity, &key.public(), now()).unwrap();
+    let chain = vec![certificate, ca.certificate().clone()];
+    let private_key = PrivatePkcs8KeyDer::from(key.bytes().to_vec()).into();
+    let certified = CertifiedKey::from_der(chain, private_key, &quorate_outbound::provider());
+    let options = TlsOptions {
+        trust: quorate_outbound::Trust::AnyCertificate,
+        identity: None,
+    };
+    let mut tls = options.client_config().unwrap();
+    tls.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certified.unwrap()));
+    tls.alpn_protocols = vec![b"quorate-peer/15".to_vec()];
+    // The target cannot finish writing its response until this side reads it.
+    let mut transport = quinn::TransportConfig::default();
+    transport.stream_receive_window(16_u32.into());
+    let mut config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
+    config.transport_config(Arc::new(transport));
+    let endpoint = quinn::Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
+    let connecting = endpoint.connect_with(config, target.address.parse().unwrap(), "node");
+    let connection = connecting.unwrap().await.unwrap();
+
+    let hello = Hello {
+        protocols: PROTOCOLS,
+        cluster,
+        node,
+        incarnation: Incarnation::new(1),
+        name: node_name(2),
+        roles: Roles::Core,
+        addresses: vec![endpoint.local_addr().unwrap().to_string()],
+        version: "test".to_owned(),
+    };
+    let hello = frame::encode(Format::new(*b"QHEL", 1), &hello);
+    let (mut send, mut receive) = connection.open_bi().await.unwrap();
+    send.write_all(&hello).await.unwrap();
+    send.finish().unwrap();
+    receive.read_exact(&mut [0]).await.unwrap();
+    assert!(target.directory.entry(node).is_some());
+    assert!(!target.transport.is_connected(node));
+
+    target.directory.mark_removed(node);
+    target.transport.disconnect(node);
+    // The close can overtake the end of the response.
+    let _ = receive.read_to_end(usize::MAX).await;
+    assert_contains(&connection.closed().await, "was removed from the cluster");
 }
 
 #[tokio::test(flavor = "multi_thread")]
