@@ -287,3 +287,89 @@ impl Bridge {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use quinn::{ClientConfig, Endpoint, ServerConfig};
+    use rustls::RootCertStore;
+    use rustls_pki_types::PrivatePkcs8KeyDer;
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+    use crate::quic::partial_packets::PartialPackets;
+
+    const HANG_TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// The client's and the server's end.
+    async fn connect() -> (Connection, Connection) {
+        let generated = rcgen::generate_simple_self_signed(["server.test".to_owned()]).unwrap();
+        let certificate = generated.cert.der().clone();
+        let key = PrivatePkcs8KeyDer::from(generated.signing_key.serialize_der());
+        let mut roots = RootCertStore::empty();
+        roots.add(certificate.clone()).unwrap();
+        let any_port = "127.0.0.1:0".parse().unwrap();
+        let config = ServerConfig::with_single_cert(vec![certificate], key.into()).unwrap();
+        let server = Endpoint::server(config, any_port).unwrap();
+        let config = ClientConfig::with_root_certificates(Arc::new(roots)).unwrap();
+        let client = Endpoint::client(any_port).unwrap();
+        let connecting = client.connect_with(config, server.local_addr().unwrap(), "server.test");
+        let connecting = connecting.unwrap();
+        let accepted = server.accept().await.unwrap().await.unwrap();
+        (connecting.await.unwrap(), accepted)
+    }
+
+    /// The bridge's end, to which nothing more can be written, and the reactor's.
+    fn full_socket() -> (UnixStream, UnixStream) {
+        let (mut bridge, reactor) = std::os::unix::net::UnixStream::pair().unwrap();
+        bridge.set_nonblocking(true).unwrap();
+        reactor.set_nonblocking(true).unwrap();
+        while bridge.write_all(&[0]).is_ok() {}
+        let bridge = UnixStream::from_std(bridge).unwrap();
+        (bridge, UnixStream::from_std(reactor).unwrap())
+    }
+
+    #[tokio::test]
+    async fn eviction_reaches_the_reactor_while_the_downlink_waits_for_the_uplink() {
+        let (client, server) = connect().await;
+        let (mut send, mut receive) = client.open_bi().await.unwrap();
+        send.write_all(&[0x10]).await.unwrap();
+        let control = server.accept_bi().await.unwrap();
+        let stopped = control.0.stopped();
+        let (socket, mut reactor) = full_socket();
+        let (_release, released) = oneshot::channel();
+        let limits = BridgeLimits {
+            max_packet_bytes: 1024,
+            hash_seed: 0,
+        };
+        let account = Arc::new(Account::new(&Arc::new(PartialPackets::new(0))));
+        let bytes_read = Arc::new(AtomicU64::new(0));
+        let relay = Box::pin(run(
+            server,
+            control,
+            socket,
+            released,
+            limits,
+            Arc::clone(&account),
+            Arc::clone(&bytes_read),
+        ));
+        let steps = async {
+            // Once it has read the byte, the uplink's task holds the lock and cannot write.
+            while bytes_read.load(Ordering::Relaxed) == 0 {
+                tokio::task::yield_now().await;
+            }
+            receive.stop(VarInt::from_u32(0)).unwrap();
+            stopped.await.unwrap();
+            // `relay` is polled first, so the downlink is now queued for the lock.
+            account.new_charge().set(1 << 20);
+            tokio::task::yield_now().await;
+            reactor.read_to_end(&mut Vec::new()).await.unwrap();
+        };
+        tokio::select! {
+            biased;
+            () = relay => panic!("the reactor has not released the connection"),
+            result = timeout(HANG_TIMEOUT, steps) => result.expect("the uplink was not shut down"),
+        }
+    }
+}
