@@ -208,7 +208,7 @@ fn core_without_identity_or_discovery_forms_no_cluster() {
     assert!(store.exists());
 }
 
-/// The next start of a new cluster would delete the store, which may be the only copy.
+/// The store may be the only copy of a cluster, which a new one would seem to replace.
 #[test]
 fn core_without_identity_refuses_init_while_it_has_a_store() {
     let base_dir = tempfile::tempdir().unwrap();

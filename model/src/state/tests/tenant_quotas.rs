@@ -181,8 +181,6 @@ fn tenant_leaves_as_much_room_for_events_as_it_uses() {
     assert_eq!(has_room(&cluster.state), [true, true]);
 }
 
-/// Release 0.3 lets a client choose an ID with the prefix of a tenant, and applies its commands like
-/// any others. It cannot decode `Rejection::TenantDeleted`.
 #[test]
 fn session_with_a_prefix_belongs_to_no_tenant_before_that_is_created() {
     let client = ClientId::in_tenant(ACME, "a").unwrap();
@@ -204,6 +202,8 @@ fn session_with_a_prefix_belongs_to_no_tenant_before_that_is_created() {
     assert_eq!(holder, Holder::Tenant(ACME));
 }
 
+/// Release 0.3 lets a client choose an ID with the prefix of a tenant, and applies its commands like
+/// any others. It cannot decode `Rejection::TenantDeleted`.
 #[test]
 fn prefix_of_a_tenant_has_no_meaning_in_version_3() {
     let first_rejections = |tenant: TenantId| {
