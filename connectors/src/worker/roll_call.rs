@@ -43,9 +43,6 @@ const CHUNK_TIME: Duration = Duration::from_secs(1);
 const MIN_CHUNK: usize = 16;
 /// About the size of an event without its client ID, which it has three times.
 const EVENT_BYTES: usize = 512;
-/// Of the client IDs in one lookup, which must fit into a call between nodes even if JSON escapes
-/// every byte.
-const MAX_LOOKUP_BYTES: usize = 1 << 20;
 
 /// Takes the roll calls of `sink`, if it needs any. `position` is the sink's stored one.
 pub(super) async fn run(
@@ -197,30 +194,20 @@ impl RollCall<'_> {
                 return corrected;
             };
             after.clone_from(&last.client);
-            let mut remaining = rows.as_slice();
-            while !remaining.is_empty() {
-                let (part, rest) = remaining.split_at(lookup_len(remaining));
-                corrected += self.correct_part(table, part).await;
-                remaining = rest;
-                sleep(STEP_INTERVAL).await;
+            let ids: Vec<String> = rows.iter().map(|row| self.stored_id(row)).collect();
+            let actual = self.retry(|| self.directory.look_up(ids.clone())).await;
+            let mut wrong = Vec::new();
+            for (row, epoch) in rows.iter().zip(actual.epochs) {
+                if let Some(version) = correction(row, epoch, actual.revision) {
+                    wrong.push((row, version));
+                }
             }
-        }
-    }
-
-    /// Returns the number of wrong `rows`.
-    async fn correct_part(&self, table: &dyn PresenceTable, rows: &[PresenceRow]) -> usize {
-        let ids: Vec<String> = rows.iter().map(|row| self.stored_id(row)).collect();
-        let actual = self.retry(|| self.directory.look_up(ids.clone())).await;
-        let mut wrong = Vec::new();
-        for (row, epoch) in rows.iter().zip(actual.epochs) {
-            if let Some(version) = correction(row, epoch, actual.revision) {
-                wrong.push((row, version));
+            if !wrong.is_empty() {
+                self.retry(|| table.mark_disconnected(&wrong)).await;
+                corrected += wrong.len();
             }
+            sleep(STEP_INTERVAL).await;
         }
-        if !wrong.is_empty() {
-            self.retry(|| table.mark_disconnected(&wrong)).await;
-        }
-        wrong.len()
     }
 
     /// Empty, as no client's is, if the row's ID could pass for that of another tenant.
@@ -411,16 +398,6 @@ fn chunk_len(clients: &[ConnectedClient], max_clients: usize, sink_bytes: u64) -
     fitting.count().max(1)
 }
 
-/// How many of `rows` one lookup takes: at least one.
-fn lookup_len(rows: &[PresenceRow]) -> usize {
-    let mut bytes = 0;
-    let fitting = rows.iter().take_while(|row| {
-        bytes += row.client.len();
-        bytes <= MAX_LOOKUP_BYTES
-    });
-    fitting.count().max(1)
-}
-
 fn epoch_of(row: &PresenceRow) -> u64 {
     u64::try_from(row.version).unwrap_or(0) / 2
 }
@@ -518,19 +495,5 @@ mod tests {
         assert_eq!(chunk_len(&clients, 16, 1 << 30), 16);
         assert_eq!(chunk_len(&clients, 16, 64 << 10), 4);
         assert_eq!(chunk_len(&clients, 16, 1), 1);
-    }
-
-    #[test]
-    fn rows_with_long_ids_take_several_lookups() {
-        for (id_bytes, count, expected) in
-            [(1_024, 1_000, 1_000), (65_535, 20, 16), (2 << 20, 2, 1)]
-        {
-            let row = PresenceRow {
-                client: "x".repeat(id_bytes),
-                is_connected: true,
-                version: 0,
-            };
-            assert_eq!(lookup_len(&vec![row; count]), expected);
-        }
     }
 }
