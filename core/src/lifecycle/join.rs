@@ -358,6 +358,11 @@ impl Joiner {
         // started another incarnation.
         self.check_is_loaded(pending.may_wipe).await?;
         self.check_can_abandon_cluster(pending.may_wipe)?;
+        // Not before admission, so that the consent to a refused join does not outlive it.
+        if pending.may_wipe {
+            let only = |owners: &[NodeId]| owners.first().copied().filter(|_| owners.len() == 1);
+            self.mark_store_of_lost_identity(only).await?;
+        }
         self.operation.begin(OperationStep::SwitchingCluster);
         // The broker drains without delay only while its cluster still commits.
         self.lifecycle.tenures().end().await;
@@ -426,7 +431,10 @@ impl Joiner {
             }
         }
         // Admission takes the former ID off the list.
-        self.mark_store_of_lost_identity(&known_cores, pending.may_wipe)
+        let own_name = self.identity.get().name;
+        let namesake = known_cores.cores.iter().find(|core| core.name == own_name);
+        let former_id = namesake.map(|core| core.node);
+        self.mark_store_of_lost_identity(move |owners| former_id.filter(|id| owners.contains(id)))
             .await?;
         let node = pending.node;
         let update = self.identity.update(|identity| {
@@ -516,27 +524,19 @@ impl Joiner {
         Err(JoinError::HasData { summary })
     }
 
-    /// Lets the join delete the store of a core that has lost its identity: the one whose ID the
-    /// target has under this core's name or, with `may_wipe`, the only one. The name alone proves
-    /// nothing, because another cluster can have it too.
+    /// If this core has lost its identity, lets the join delete the store that `choose` picks: the
+    /// one whose ID the target has under this core's name or, with `--wipe`, the only one. The name
+    /// alone proves nothing, because another cluster can have it too.
     async fn mark_store_of_lost_identity(
         &self,
-        target: &KnownCores,
-        may_wipe: bool,
+        choose: impl FnOnce(&[NodeId]) -> Option<NodeId> + Send + 'static,
     ) -> Result<(), JoinError> {
-        let identity = self.identity.get();
-        if !identity.is_lost() {
+        if !self.identity.get().is_lost() {
             return Ok(());
         }
-        let namesake = target.cores.iter().find(|core| core.name == identity.name);
-        let former_id = namesake.map(|core| core.node);
-        let mark = move |platform: &dyn Platform| {
-            let owners = platform.store_owners()?;
-            let replaced = match owners[..] {
-                [only] if may_wipe => Some(only),
-                _ => former_id.filter(|id| owners.contains(id)),
-            };
-            replaced.map_or(Ok(()), |owner| platform.mark_store_for_discard(owner))
+        let mark = move |platform: &dyn Platform| match choose(&platform.store_owners()?) {
+            Some(owner) => platform.mark_store_for_discard(owner),
+            None => Ok(()),
         };
         let marked = run_blocking(&self.context.platform, mark).await;
         marked.map_err(JoinError::node)
