@@ -371,6 +371,7 @@ mod tests {
             ("postgres://u:a@b/hunter2@db/x", "%2F"),
             ("postgres://u:a@b/c?hunter2@db/x", "%2F"),
             ("https://u:a@hunter2/c@host", "%2F"),
+            ("https://u:12?hunter2@host/", "%3F"),
             ("amqp://u:hunter2@a", "one of http://"),
             ("mqtt://u:hunter2@a?table=t", "no option `table`"),
             ("kafka://u:hunter2@a", "Kafka topic"),

@@ -45,9 +45,9 @@ impl Url {
     /// pass for a port and a path, and `a@b/c` for a shorter password, a host and a path. An `@` in
     /// a parameter's value does not count, because it is usual there.
     pub(crate) fn may_have_split_password(&self) -> bool {
-        if self.password.is_none() {
-            let has_port = self.hosts.iter().any(|host| host.port().is_some());
-            return has_port && self.path.contains('@');
+        let has_port = self.hosts.iter().any(|host| host.port().is_some());
+        if self.password.is_none() && !has_port {
+            return false;
         }
         let pairs = self.query.as_deref().unwrap_or_default().split('&');
         let mut names = pairs.map(|pair| split_optional(pair, '=').0);
