@@ -659,6 +659,15 @@ mod tests {
     }
 
     #[test]
+    fn json_objects_share_a_request_unless_another_kind_of_line_could_be_swallowed() {
+        let open = r#"{"data": "YQ==", "text": "hi "}"#;
+        let (_, postponed) = batch("${payload}", &[message(1, open), message(2, open)], None);
+        assert!(postponed.is_empty());
+        let (body, _) = batch("${payload}", &[message(1, open), message(2, "1,2")], None);
+        assert_eq!(body, format!("1,2\n{open}"));
+    }
+
+    #[test]
     fn only_a_large_message_can_exceed_the_size_of_a_request() {
         let large = "x".repeat(9 << 20);
         let (body, _) = batch("${raw(payload)}", &[message(1, &large)], None);

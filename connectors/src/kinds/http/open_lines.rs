@@ -3,6 +3,7 @@
 //! A line is *open* if a reader of CSV or of line protocol could take the line break after it for
 //! data. It may just be text with a stray quote, so it is not refused: it ends its request.
 
+use std::cell::LazyCell;
 use std::collections::HashSet;
 use std::ptr;
 
@@ -13,11 +14,15 @@ use crate::contract::{Delivery, Encoded, Outcome, Postponement, encode_some};
 const DELIMITERS: &[u8] = b",;|\t \r\n";
 
 /// Puts the first open line last. Postpones the other open ones, and whatever follows an open line
-/// of the same publisher.
+/// of the same publisher. A batch that has only JSON objects is for a target that reads JSON.
 pub(super) fn encode_lines<'a>(
     batch: &[&'a Delivery<'a>],
     encode: impl Fn(&Delivery<'_>) -> Result<Vec<u8>, Outcome>,
 ) -> Vec<Encoded<'a, Vec<u8>>> {
+    let is_json = LazyCell::new(|| {
+        let mut lines = batch.iter().filter_map(|delivery| encode(delivery).ok());
+        lines.all(|line| line.starts_with(b"{"))
+    });
     let mut ended = HashSet::new();
     let mut last = None;
     let encode_line = |delivery: &'a Delivery<'a>| -> Result<Option<Vec<u8>>, Outcome> {
@@ -27,7 +32,7 @@ pub(super) fn encode_lines<'a>(
             return Ok(None);
         }
         let line = encode(delivery)?;
-        if is_open(&line) {
+        if is_open(&line) && !*is_json {
             ended.insert(publisher);
             if last.is_some() {
                 delivery.postpone(Postponement::EndsRequest);
