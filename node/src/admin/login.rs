@@ -14,7 +14,7 @@ use quorate_auth::password;
 use quorate_model::access::{PasswordHash, UserName};
 use quorate_model::admin::{AdminCommand, ApiKey, Operator, Role};
 use quorate_model::ids::Timestamp;
-use tokio::sync::Semaphore;
+use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -39,7 +39,33 @@ struct Logins {
     node: Arc<LocalNode>,
     throttle: Mutex<Throttle>,
     successes: Mutex<SuccessThrottle>,
-    checks: Arc<Semaphore>,
+    checks: CheckQueue,
+}
+
+/// The turns at hashing a password.
+struct CheckQueue {
+    running: Arc<Semaphore>,
+    /// Attempts from unknown networks wait here first, so that a flood of them leaves the queue of
+    /// `running` short.
+    strangers: Semaphore,
+}
+
+impl CheckQueue {
+    fn new() -> Self {
+        Self {
+            running: Arc::new(Semaphore::new(MAX_CONCURRENT_CHECKS)),
+            strangers: Semaphore::new(1),
+        }
+    }
+
+    async fn acquire(&self, is_known: bool) -> Result<OwnedSemaphorePermit, AcquireError> {
+        let _stranger = if is_known {
+            None
+        } else {
+            Some(self.strangers.acquire().await?)
+        };
+        Arc::clone(&self.running).acquire_owned().await
+    }
 }
 
 /// An attempt's charge to its account. Dropping it before the password is hashed refunds it, so
@@ -64,7 +90,7 @@ pub(super) fn router(node: Arc<LocalNode>) -> Router {
         node,
         throttle: Mutex::new(Throttle::new()),
         successes: Mutex::new(SuccessThrottle::new()),
-        checks: Arc::new(Semaphore::new(MAX_CONCURRENT_CHECKS)),
+        checks: CheckQueue::new(),
     };
     let router: Router = OpenApiRouter::<Arc<Logins>>::new()
         .routes(routes!(login))
@@ -235,7 +261,8 @@ impl Logins {
             .node
             .read_with(consistency, |state| state.operator(name).cloned())
             .await?;
-        let permit = timeout(QUEUE_TIMEOUT, Arc::clone(&self.checks).acquire_owned()).await;
+        let is_known = self.throttle.lock().is_known(charge.attempt);
+        let permit = timeout(QUEUE_TIMEOUT, self.checks.acquire(is_known)).await;
         let permit = permit.map_err(|_| {
             HttpError::too_many_requests("too many concurrent logins", QUEUE_TIMEOUT)
         })?;
@@ -303,7 +330,24 @@ fn wrong_credentials() -> Problem {
 mod tests {
     use std::net::Ipv4Addr;
 
+    use futures::FutureExt;
+
     use super::*;
+
+    #[test]
+    fn known_login_waits_behind_one_stranger_of_a_flood() {
+        let queue = CheckQueue::new();
+        let running = [(); MAX_CONCURRENT_CHECKS].map(|()| queue.acquire(false).now_or_never());
+        let mut flood = Vec::from_iter((0..50).map(|_| Box::pin(queue.acquire(false))));
+        for stranger in &mut flood {
+            assert!(stranger.now_or_never().is_none());
+        }
+        let mut known = Box::pin(queue.acquire(true));
+        assert!(known.as_mut().now_or_never().is_none());
+
+        drop(running);
+        assert!(known.now_or_never().is_some());
+    }
 
     #[test]
     fn only_hashed_passwords_count_against_an_account() {

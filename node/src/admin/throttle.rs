@@ -75,10 +75,15 @@ impl Throttle {
         }
     }
 
+    /// Whether this account has logged in from this network before.
+    pub(super) fn is_known(&self, attempt: &Attempt) -> bool {
+        self.known_logins.contains(attempt)
+    }
+
     /// Charges the attempt, or returns how long the caller must wait.
     pub(super) fn charge(&mut self, attempt: &Attempt, now: Instant) -> Result<(), Duration> {
         let (account, network) = attempt;
-        let is_known = self.known_logins.contains(attempt);
+        let is_known = self.is_known(attempt);
         let mut wait = self.networks.wait(network, now);
         if is_known {
             wait = wait.max(self.known_attempts.wait(attempt, now));
@@ -118,7 +123,7 @@ impl Throttle {
 
     pub(super) fn refund_account(&mut self, attempt: &Attempt, now: Instant) {
         let (account, _) = attempt;
-        if self.known_logins.contains(attempt) {
+        if self.is_known(attempt) {
             self.known_attempts.refund(attempt, now);
         } else {
             self.accounts.refund(account, now);
