@@ -1,5 +1,7 @@
 """Upgrades clusters that the previous release has formed."""
 
+import subprocess
+
 import pytest
 
 from quorate_e2e.cluster import local_cluster, log, wait_until
@@ -65,7 +67,12 @@ def test_client_id_with_a_tenants_prefix_stops_no_node_of_the_previous_release(b
         replicant.binary = binary
         cluster.start([replicant])
         core.cli("cluster", "upgrade", "finalize", "--yes")
-        core.cli("tenant", "create", "acme")
+        create = core.command("tenant", "create", "acme")
+        refusal = subprocess.run(create, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        assert refusal.returncode != 0 and "(sessions: 1)" in refusal.stderr, refusal.stderr
+        core.cli("tenant", "create", "acme", "--yes")
+        assert "000001" not in core.cli("session", "list")
+        assert not core.query("session", "list", "--tenant", "acme")["sessions"]
         with connect(replicant, "publisher") as publisher:
             publisher.publish("t", b"kept")
         with resume(replicant, "bystander") as bystander:
