@@ -996,7 +996,9 @@ class CrowdedBroker(socketserver.StreamRequestHandler):
         brokers = [struct.pack(">i", n) + host + port for n in range(self.server.brokers)]
         partition = struct.pack(">h6i", 0, 0, 0, 1, 0, 1, 0)
         topic = struct.pack(">hh1si", 0, 1, b"\xff", 1) + partition
-        return struct.pack(">i", len(brokers)) + b"".join(brokers) + struct.pack(">i", 1) + topic
+        body = struct.pack(">i", len(brokers)) + b"".join(brokers) + struct.pack(">i", 1) + topic
+        # librdkafka sizes its parser's memory by the response, and this version is too compact.
+        return body + bytes(1_000 + 100 * len(brokers))
 
 
 @contextlib.contextmanager
@@ -1005,8 +1007,10 @@ def crowded_broker(brokers):
         server.daemon_threads = True
         server.brokers = brokers
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        yield f"kafka://{HOST}:{server.server_address[1]}/t"
-        server.shutdown()
+        try:
+            yield f"kafka://{HOST}:{server.server_address[1]}/t"
+        finally:
+            server.shutdown()
 
 
 def test_topic_name_that_is_not_utf8_is_ignored(rig):

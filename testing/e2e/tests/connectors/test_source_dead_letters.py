@@ -130,5 +130,6 @@ def test_retried_dead_letter_does_not_replace_a_newer_retained_message(rig, sour
     source.run("dead-letters", retry=True)
     source.wait_for_worker(delivered=2)
     assert stored(source) == [b"new", b"old"]
+    source.node.cli("acl", "add", "allow", "--action=subscribe", "--topic", rig.topic)
     [retained] = rig.subscriber(rig.topic, source.node.mqtt_port).receive(1)
     assert retained.payload == b"new"
