@@ -165,7 +165,8 @@ fn request(failure: RequestFailure) -> Finding {
             "publish_refused",
             "Its publishes were refused",
             "Find what is full with `quorate cluster alarms`, then drain it or raise its limit. A \
-             tenant also has the quotas that `quorate tenant show` lists.",
+             tenant also has the quotas that `quorate tenant show` lists. No message above 4 MiB \
+             can be stored.",
         ),
         RequestFailure::PublishNotStored => (
             "publish_not_stored",
