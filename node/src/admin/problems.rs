@@ -213,8 +213,8 @@ pub(crate) fn from_query_error(error: &QueryError) -> Problem {
             problem(Code::NotAllowed).with_hint("start a rotation: quorate cluster rotate-ca")
         }
         QueryError::OldCaStillNeeded { .. } => problem(Code::TryAgain).with_hint(
-            "running nodes renew their certificates by themselves; start any that are down, or \
-             remove a lost one with `quorate cluster force-leave NAME`",
+            "running nodes renew their certificates by themselves, so try again shortly; start \
+             any that are down, or remove a lost one with `quorate cluster force-leave NAME`",
         ),
         QueryError::Rejected(Rejection::RotationInProgress) => {
             problem(Code::NotAllowed).with_hint("finish it: quorate cluster rotate-ca --finish")
