@@ -36,7 +36,7 @@ pub struct LeaseOutcome {
     pub is_waiting_job: bool,
     /// See [`AckLedger::lease_to`].
     pub holder: u64,
-    /// See [`AckLedger::lease_to`].
+    /// Tells this delivery from an earlier one of the same message to the same holder.
     pub number: u64,
     /// The error in the client's PUBACK, or why the message could not be sent.
     pub rejection: Option<ReasonCode>,

@@ -152,7 +152,7 @@ fn reported_caller(from: Option<&KnownPeer>, actor: &str, address: Option<IpAddr
     }
 }
 
-/// Serves `Query::Audit`.
+/// Writes the audit entry for a replicant's drain or reload, unless it has asked for too many.
 async fn audit_action(
     node: &LocalNode,
     from: Option<&KnownPeer>,
@@ -173,7 +173,7 @@ async fn audit_action(
     Ok(())
 }
 
-/// Serves `Query::AuditPublish`.
+/// Writes the audit entry for messages that were published through a replicant's API.
 async fn audit_publish(node: &LocalNode, caller: &Caller, target: String) -> Result<(), Problem> {
     // Each made-up tenant would get a share of the entries, at the expense of the real ones.
     if let Some(tenant) = tenant_of_actor(&caller.identity.actor)

@@ -252,7 +252,7 @@ impl Message {
     }
 }
 
-/// Nothing reads these. The library would keep all parameters, and the notices during a login.
+/// Quorate never reads these messages, and `tokio_postgres` would collect some without a bound.
 const fn is_dropped(tag: u8) -> bool {
     matches!(tag, NOTICE | NOTIFICATION | PARAMETER_STATUS)
 }

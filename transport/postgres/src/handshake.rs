@@ -17,7 +17,7 @@ use tokio_util::either::Either;
 
 use crate::guard::{Allowance, Guard};
 
-/// The length, and the code 80877103.
+/// PostgreSQL's SSLRequest, which asks the server for TLS: its length, and the code 80877103.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 
 type Encrypted = <MakeRustlsConnect as MakeTlsConnect<Socket>>::Stream;

@@ -45,7 +45,7 @@ const FORBIDDEN: &str = r#"{"n":42}"#;
 const INVALID: &str = r#"{"n":5,"items":[1]}"#;
 /// The sink cannot encode its outputs, so it does not wait for the target.
 const UNENCODABLE: &str = r#"{"n":7,"#;
-/// The sink postpones all that follows it in a request.
+/// Each output of this message fills its request, so the sink postpones the outputs behind it.
 const BULKY: &str = r#"{"n":8,"all":[1,2,3]}"#;
 /// A request has only one output of these.
 const OPEN: &str = r#"{"n":9,"all":[1,2,3]}"#;
